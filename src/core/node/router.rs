@@ -28,7 +28,9 @@ use super::handlers::proxies::ConnectedProxies;
 use super::handlers::reconstruct::FileReconstructor;
 use super::handlers::repair::BlockRepair;
 use super::handlers::role::master::Master;
-use super::handlers::role::master::missed::is_prefetch_for_slave;
+use super::handlers::role::master::replicator::Replicator;
+use super::handlers::role::master::replicator::missed::is_prefetch_for_slave;
+use super::handlers::role::open::OpenMaster;
 use super::handlers::role::{Role, confirm};
 use super::handlers::scrub::ScrubScheduler;
 use super::handlers::{admin, copies, heartbeats};
@@ -68,22 +70,20 @@ const HANDLER_POLLS: [fn(&mut Core); 24] = [
     },
     |core| core.generations.poll_pack(core.role.mastership_info(), &mut core.cx),
     |core| {
-        let waiting =
-            core.role.as_master().map(|master| master.commits_waiting_for_space(&core.cx));
+        let space = core.role.as_open_master().map(OpenMaster::commit_space);
+        let waiting = space.map(|space| space.commits_waiting_for_space(&core.cx));
         core.generations.poll_old_files_and_space(waiting.unwrap_or_default(), &mut core.cx);
     },
     |core| core.scrub.poll_scrub(core.generations.is_rebasing_or_fetching(), &mut core.cx),
-    |core| {
-        let is_fetching = core.generations.is_fetching_tail();
-        core.with_master(|master, cx| master.poll(is_fetching, cx));
-    },
+    |core| core.role.poll_master(core.generations.is_fetching_tail(), &mut core.cx),
     |core| core.clients.poll_sessions_and_requests(&mut core.cx),
     |core| {
         let files = |extent, cx: &Context| core.generations.files_tools_may_copy(extent, cx);
         core.copy_server.poll_list_requests(&files, &mut core.cx);
     },
     |core| {
-        let root_blocker = core.role.as_master().and_then(Master::proxy_blocking_root_creation);
+        let root_blocker =
+            core.role.as_open_master().and_then(OpenMaster::proxy_blocking_root_creation);
         core.proxies.expire_silent_proxies(root_blocker, &mut core.cx);
     },
     |core| local_file::report_lost_tails(&mut core.cx),
@@ -193,7 +193,7 @@ impl Core {
         match input {
             Input::Tick => {
                 self.clients.run_queued_work(cx);
-                self.with_master(Master::continue_large_commit);
+                self.with_open_master(OpenMaster::continue_large_commit);
             }
             Input::Peer { from, from_disk, message } => self.on_peer(from, from_disk, message),
             Input::PeerUp { peer } => self.on_peer_up(peer),
@@ -227,7 +227,7 @@ impl Core {
                 self.proxies.on_prefetched(conn, read, cx)
             }
             Input::Prefetched { conn, .. } if is_prefetch_for_slave(conn) => {
-                self.with_master(|master, _| master.on_prefetched(conn))
+                self.with_replicator(|replicator, _| replicator.on_prefetched(conn))
             }
             Input::Prefetched { conn, read } => self.clients.on_prefetched(conn, read, cx),
             Input::Admin { request, message } => self.on_admin_request(request, message),
@@ -244,18 +244,16 @@ impl Core {
         }
     }
 
-    fn with_master(&mut self, work: impl FnOnce(&mut Master, &mut Context)) {
-        if let Some(master) = self.role.as_master_mut() {
+    fn with_open_master(&mut self, work: impl FnOnce(&mut OpenMaster, &mut Context)) {
+        if let Some(master) = self.role.as_open_master_mut() {
             work(master, &mut self.cx);
         }
     }
 
-    /// Lets the master handle a message. Other nodes ignore it.
-    fn route_to_master(
-        &mut self,
-        handle: impl FnOnce(&mut Master, &mut Context) -> HandlerResult,
-    ) -> HandlerResult {
-        self.role.as_master_mut().map_or(Ok(()), |master| handle(master, &mut self.cx))
+    fn with_replicator(&mut self, work: impl FnOnce(&mut Replicator, &Context)) {
+        if let Some(replicator) = self.role.as_master_mut().and_then(Master::replicator_mut) {
+            work(replicator, &self.cx);
+        }
     }
 
     fn on_proxy_link_message(&mut self, link: LinkId, message: LinkMessage) {
@@ -319,7 +317,9 @@ impl Core {
         let is_serving = self.clients.is_serving();
         self.proxies.poll(is_serving, self.clients.is_sampling_activity(), &mut self.cx);
         self.cx.file.discard_stale_pieces();
-        self.with_master(Master::note_opening_progress);
+        if let Some(master) = self.role.as_master_mut() {
+            master.note_opening_progress(&mut self.cx);
+        }
         local_file::measure_disk_space_if_due(0, &mut self.cx);
         self.role.resume_appends_if_space(&mut self.cx);
         self.file_checker.poll_file_check(&mut self.cx);
@@ -358,7 +358,7 @@ impl Core {
                     self.generations.resume_tail_fetch_after_write(cx);
                 }
                 Event::Committed => self.make_committed_visible(),
-                Event::Open => self.with_master(Master::open_epoch),
+                Event::Open => self.role.open_epoch(cx),
                 Event::LacksFloor(floor, holder) => self.generations.fetch_floor(floor, holder, cx),
                 Event::Cut(seq) => {
                     self.clients.on_file_truncated(seq, cx);
@@ -382,11 +382,11 @@ impl Core {
                     self.controller_runner.request_promotion(request, epoch, cx)
                 }
                 Event::HoldCommits(slave) => {
-                    self.with_master(|master, cx| master.hold_commits_for_handover(slave, cx))
+                    self.with_open_master(|master, cx| master.hold_commits_for_handover(slave, cx))
                 }
                 Event::NotRegistered(epoch) => self.clients.on_not_registered(epoch),
                 Event::TurnAwaited(wait) => self.clients.on_turn_awaited(wait, cx),
-                Event::EndHold => self.with_master(|master, _| master.end_handover_hold()),
+                Event::EndHold => self.with_open_master(|master, _| master.end_handover_hold()),
             }
         }
     }
@@ -515,7 +515,8 @@ impl Core {
             Kind::AdminForwardReply(reply) => self.admin.on_admin_forward_reply(reply, cx),
             Kind::Append(append) => self.role.on_append(from, append, cx),
             Kind::AppendReply(reply) => {
-                self.route_to_master(|master, cx| master.on_append_reply(from, reply, cx))
+                let master = self.role.as_master_mut();
+                master.map_or(Ok(()), |master| master.on_append_reply(from, reply, cx))
             }
             Kind::CommonPoint(common) => {
                 let slave = self.role.as_slave_mut();
@@ -542,7 +543,8 @@ impl Core {
             Kind::CompareReply(reply) => self.reconstruction.on_compare_reply(from, reply, cx),
             Kind::Confirm(question) => confirm::on_confirm_request(from, question, cx),
             Kind::ConfirmReply(reply) => {
-                self.route_to_master(|master, cx| master.on_confirm_reply(from, reply, cx))
+                self.with_open_master(|master, cx| master.on_confirm_reply(from, reply, cx));
+                Ok(())
             }
             Kind::Register(register) => self.role.on_register(from, register, cx),
             Kind::RegisterReply(reply) if reply.boot != cx.setup.boot.0 => {
@@ -561,7 +563,8 @@ impl Core {
     }
 
     fn route_client_request(&mut self, from: NodeId, request: RequestEnvelope) -> HandlerResult {
-        self.route_to_master(|master, cx| master.on_client_request(from, request, cx))
+        let master = self.role.as_open_master_mut();
+        master.map_or(Ok(()), |master| master.on_client_request(from, request, &mut self.cx))
     }
 
     fn route_master_reply(&mut self, from: NodeId, reply: ReplyEnvelope) {
@@ -599,7 +602,7 @@ impl Core {
         self.cx.request_heartbeat();
         self.generations.on_fetch_connection_changed(peer, true);
         self.repair.repair_connection(peer, true, &mut self.cx);
-        self.with_master(|master, cx| master.on_peer_up(peer, cx));
+        self.with_replicator(|replicator, cx| replicator.on_peer_up(peer, cx));
     }
 
     fn on_peer_down(&mut self, peer: NodeId, refused: bool, is_news: bool) {

@@ -73,10 +73,9 @@ pub(super) fn open_master(epoch: u64, now: Now) -> Core {
 
 pub(super) fn make_open_master(core: &mut Core, epoch: u64) {
     core.cx.voter.set_promised_epoch(Epoch(epoch));
-    let (floor, voters) = (core.cx.file.durable_position(), [1, 2, 3].map(NodeId).to_vec());
-    let mut master = Master::new(NodeId(1), Epoch(epoch), voters, floor, NodeId(1), core.cx.now);
-    master.set_open();
-    core.role = Role::Master(Box::new(master));
+    let mut master = Master::elected_of_three(Epoch(epoch), &core.cx);
+    master.set_open(&core.cx);
+    core.role = Role::Master(master);
 }
 
 pub(super) fn says(core: &mut Core, now: Now, from: u64, kind: Kind) -> Vec<Action> {

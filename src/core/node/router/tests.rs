@@ -17,7 +17,7 @@ fn requests_that_a_client_sends_together_are_answered_without_a_pause() {
     const REQUESTS: usize = 3 * POLL_PASSES_MAX;
     let mut now = Now { mono_us: 1_000_000, wall_us: 1 };
     let mut core = first_of(1, Arc::new(MemDisk::default()), now);
-    while core.role.as_master_mut().is_none_or(|master| master.available_oid_count() == 0) {
+    while core.role.as_open_master().is_none_or(|master| master.oids().oids_left_in_blocks() == 0) {
         now.mono_us += 10_000;
         let mut out = Vec::new();
         core.step(now, Input::Tick, &mut out);

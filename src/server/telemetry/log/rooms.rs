@@ -21,7 +21,7 @@ const LIBRARIES_COMPONENT: &str = "libraries";
 /// Each room with its modules. Of the names in a module's path, the last one that is listed counts.
 const MODULES_BY_COMPONENT: [(&str, &[&str]); 11] = [
     ("clients", &["clients", "durus_listener", "limits", "admission", "proxies"]),
-    ("commits", &["commits", "serve", "held", "large_commits"]),
+    ("commits", &["commits", "serve", "held"]),
     (DECISIONS_COMPONENT, &["decisions"]),
     ("elections", &["leader", "voter", "promise", "members"]),
     (LIBRARIES_COMPONENT, &[]),
@@ -161,7 +161,10 @@ mod tests {
 
     #[test]
     fn the_innermost_listed_module_decides() {
-        assert_eq!(component_of_module("packmaster_core::node::handlers::role::serve"), "commits");
+        assert_eq!(
+            component_of_module("packmaster_core::node::handlers::role::open::held"),
+            "commits"
+        );
         assert_eq!(
             component_of_module("packmaster_core::node::handlers::role::slave"),
             "replication"

@@ -680,11 +680,8 @@ fn a_master_whose_slave_reports_wrong_data_repairs_its_own_file() {
     // Object 20 is stored by the transaction after this one.
     let before = (0..40).map(|seq| fixture.core.cx.file.shelf().tip_at(Seq(seq)).unwrap().unwrap());
     let before = before.filter(|tip| tip.offset <= place).last().unwrap();
-    let tip = fixture.core.cx.file.tip();
     let Role::Master(master) = &mut fixture.core.role else { panic!("no master") };
-    let follower =
-        crate::replication::follower::FollowerProgress::new(tip, Default::default(), at(0));
-    master.set_started(tip.seq, NodeId(2), follower);
+    master.replicator_mut().unwrap().match_followers_to_members(&fixture.core.cx);
     let reply = rep::AppendReply {
         boot: 11,
         generation: 1,

@@ -14,14 +14,17 @@
 use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::proxy::{self, MasterPosition, Voter};
 use packmaster_proto::replication as pb;
+use serde::{Deserialize, Serialize};
 
 use crate::delays::{ASK_AGAIN_MS, RetryTimer};
 use crate::durus::MasterAnswer;
 use crate::node::handlers::role::Role;
-use crate::node::handlers::role::master::Master;
-use crate::node::handlers::role::open::{RequestKey, send_answer};
+use crate::node::handlers::role::master::replicator::Replicator;
+use crate::node::handlers::role::open::acknowledged::seq_visible_on_master;
+use crate::node::handlers::role::open::asker::{RequestKey, send_answer};
 use crate::node::state::{Context, HandlerResult, voter};
-use crate::types::{BootId, Epoch, NodeId};
+use crate::replication::confirm::ReadConfirmRounds;
+use crate::types::{Epoch, NodeId};
 
 /// Answers a master that asks whether it is still the master.
 pub fn on_confirm_request(from: NodeId, confirm: pb::Confirm, cx: &mut Context) -> HandlerResult {
@@ -42,65 +45,77 @@ fn voter_identity(id: NodeId, cx: &Context) -> Option<Voter> {
     Some(Voter { boot, disk: disk.to_vec().into() })
 }
 
-impl Master {
-    fn position_for(
-        &self,
-        question: &proxy::Confirm,
-        incarnation: u64,
-        cx: &mut Context,
-    ) -> Option<MasterPosition> {
-        if !self.is_open || self.epoch.0 != question.epoch {
-            return None;
-        }
-        let committed = cx.file.committed();
-        // The registration shows that the proxy's position belongs to this history.
-        let followed = self.node_of_proxy(BootId(question.proxy), incarnation)?;
-        // The proxy waits until the node that it follows has forwarded this position.
-        cx.peers.raise_awaited_seq(followed, committed);
-        let members = cx.control.members().map(|member| member.id);
-        let voters = members.filter(|id| self.confirm_rounds.is_voter(*id));
-        Some(MasterPosition {
-            committed_seq: committed.0,
-            voters: voters.filter_map(|id| voter_identity(id, cx)).collect(),
-            majority: self.confirm_rounds.majority_size() as u32,
-        })
+/// The syncs that wait on the open master until a majority has confirmed it.
+#[derive(Serialize, Deserialize)]
+pub(super) struct SyncConfirmer {
+    rounds: ReadConfirmRounds<RequestKey>,
+    resend_timer: RetryTimer,
+}
+
+impl SyncConfirmer {
+    pub fn new(me: NodeId, voters: &[NodeId]) -> SyncConfirmer {
+        let rounds = ReadConfirmRounds::new(me, voters.iter().copied());
+        SyncConfirmer { rounds, resend_timer: RetryTimer::default() }
     }
 
-    pub fn poll_confirm_round(&mut self, cx: &mut Context) {
-        let is_new_round = self.confirm_rounds.begin_round_if_needed().is_some();
-        if let Some(round) = self.confirm_rounds.round_in_progress()
-            && (is_new_round || self.confirm_resend_timer.is_due(ASK_AGAIN_MS, cx.now))
+    pub fn on_sync(&mut self, asker: RequestKey) {
+        self.rounds.queue_read(asker);
+    }
+
+    /// The request is also its sender's confirmation of this epoch.
+    pub fn on_confirmed_sync(&mut self, asker: RequestKey, sender: NodeId, cx: &mut Context) {
+        if self.rounds.is_majority_with_master(sender) {
+            answer_syncs(vec![asker], cx);
+        } else {
+            self.rounds.queue_read(asker);
+        }
+    }
+
+    pub fn poll(&mut self, replicator: &Replicator, cx: &mut Context) {
+        let is_new_round = self.rounds.begin_round_if_needed().is_some();
+        if let Some(round) = self.rounds.round_in_progress()
+            && (is_new_round || self.resend_timer.is_due(ASK_AGAIN_MS, cx.now))
         {
-            self.confirm_resend_timer = RetryTimer::since(cx.now);
-            let confirm = pb::Confirm { epoch: self.epoch.0, boot: cx.setup.boot.0, round };
-            for voter in self.followers.keys() {
+            self.resend_timer = RetryTimer::since(cx.now);
+            let confirm = pb::Confirm { epoch: replicator.epoch().0, boot: cx.setup.boot.0, round };
+            for voter in replicator.followers().keys() {
                 cx.send(*voter, Kind::Confirm(confirm));
             }
         }
-        let done = self.confirm_rounds.take_confirmed_reads();
-        self.answer_syncs(done, cx);
+        let done = self.rounds.take_confirmed_reads();
+        answer_syncs(done, cx);
     }
 
-    pub fn on_confirm_reply(
+    pub fn on_reply(
         &mut self,
         from: NodeId,
         reply: pb::ConfirmReply,
+        epoch: Epoch,
         cx: &mut Context,
-    ) -> HandlerResult {
-        if reply.epoch == self.epoch.0 && reply.boot == cx.setup.boot.0 {
-            let done = self.confirm_rounds.record_confirmation(from, reply.round);
-            self.answer_syncs(done, cx);
+    ) {
+        if reply.epoch == epoch.0 && reply.boot == cx.setup.boot.0 {
+            answer_syncs(self.rounds.record_confirmation(from, reply.round), cx);
         }
-        Ok(())
     }
 
-    pub(super) fn answer_syncs(&mut self, waiting: Vec<RequestKey>, cx: &mut Context) {
-        for asker in waiting {
-            // The answer covers every commit that clients of the asking node may already have seen.
-            let is_local = asker.is_from_client_of(cx.setup.id);
-            let seq = if is_local { self.visible_seq(cx) } else { cx.file.committed() };
-            send_answer(asker, MasterAnswer::Synced(seq), cx);
+    /// The committed position, and whose confirmations a proxy needs for it.
+    pub fn master_position(&self, cx: &Context) -> MasterPosition {
+        let members = cx.control.members().map(|member| member.id);
+        let voters = members.filter(|id| self.rounds.is_voter(*id));
+        MasterPosition {
+            committed_seq: cx.file.committed().0,
+            voters: voters.filter_map(|id| voter_identity(id, cx)).collect(),
+            majority: self.rounds.majority_size() as u32,
         }
+    }
+}
+
+fn answer_syncs(waiting: Vec<RequestKey>, cx: &mut Context) {
+    for asker in waiting {
+        // The answer covers every commit that clients of the asking node may already have seen.
+        let is_local = asker.is_from_client_of(cx.setup.id);
+        let seq = if is_local { seq_visible_on_master(cx) } else { cx.file.committed() };
+        send_answer(asker, MasterAnswer::Synced(seq), cx);
     }
 }
 
@@ -114,8 +129,8 @@ impl Role {
     ) -> proxy::ConfirmReply {
         let confirms = voter::may_confirm_epoch(Epoch(question.epoch), cx);
         let voter = if confirms { voter_identity(cx.setup.id, cx) } else { None };
-        let master = match self {
-            Role::Master(master) if confirms => master.position_for(question, incarnation, cx),
+        let master = match self.as_open_master() {
+            Some(master) if confirms => master.position_for_proxy(question, incarnation, cx),
             _ => None,
         };
         proxy::ConfirmReply { round: question.round, voter, master }

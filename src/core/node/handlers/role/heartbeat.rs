@@ -2,10 +2,13 @@
 
 use packmaster_proto::control::{Beat, DiskSpace, NodeReport};
 
+use crate::delays::DAMAGED_MASTER_PATIENCE_MS;
 use crate::node::handlers::role::Role;
-use crate::node::handlers::role::master::Master;
 use crate::node::state::{Context, local_file, members};
 use crate::plausible::PeerClaimKind;
+use crate::policy::disk_space::FREE_BYTES_MIN;
+use crate::storage::CHECK_BLOCK;
+use crate::types::bytes_text;
 
 impl Role {
     /// Why another node should be master, although this node still answers; None if nothing is wrong.
@@ -29,8 +32,27 @@ impl Role {
                 the disk of one of the two nodes was reset"
                 .into());
         }
-        let is_damaged = self.as_master()?.has_uncommitted_damage(cx);
+        let is_damaged = self.as_master().is_some() && has_uncommitted_damage(cx);
         is_damaged.then(|| "transactions that the other nodes lack are damaged on its disk".into())
+    }
+
+    fn own_disk_shortage_reason(&self, cx: &Context) -> Option<String> {
+        if cx.file.is_waiting_for_space() && cx.file.space_for_commits_bytes() >= FREE_BYTES_MIN {
+            return Some("the commits that it has missed do not fit on its disk".to_owned());
+        }
+        if cx.file.is_disk_full() {
+            return Some("its disk is full".to_owned());
+        }
+        if let Some(master) = self.as_open_master()
+            && let Some(bytes) = master.commit_space().bytes_for_other_master(cx)
+        {
+            return Some(format!("its disk has no space for a commit of {}", bytes_text(bytes)));
+        }
+        // Older files and the file of a pack take their space only for a time.
+        let room_bytes = cx.file.capacity().map(|it| it.bytes.saturating_sub(cx.file.tip().offset));
+        let free_bytes =
+            room_bytes.or(cx.file.free_disk_bytes()).filter(|bytes| *bytes < FREE_BYTES_MIN)?;
+        Some(format!("its disk is nearly full: {} KiB are left", free_bytes >> 10))
     }
 
     /// Whether this node is in sync: it is the serving master, or a slave of the current epoch whose file is a verified
@@ -48,7 +70,7 @@ impl Role {
             return false;
         }
         match self {
-            Role::Master(master) => master.is_open,
+            Role::Master(master) => master.is_open(),
             Role::Slave(slave) => {
                 slave.is_verified_prefix(cx.file.tip().seq)
                     && slave.epoch() == cx.control.epoch()
@@ -73,20 +95,17 @@ impl Role {
     }
 
     pub fn fill_report(&self, report: &mut NodeReport, cx: &Context) {
-        match self {
-            Role::Master(master) => master.report_durability_waits(report, cx),
-            Role::Slave(slave) => {
-                report.lag_bytes =
-                    slave.announced().offset.saturating_sub(cx.file.durable().offset);
-            }
-            Role::None => {}
+        if let Some(master) = self.as_open_master() {
+            master.fill_report(report, cx);
+        } else if let Role::Slave(slave) = self {
+            report.lag_bytes = slave.announced().offset.saturating_sub(cx.file.durable().offset);
         }
     }
 
     pub fn status_text(&self, is_fetching: bool, cx: &Context) -> String {
         let tip = cx.file.tip().seq;
         let text = match self {
-            Role::Master(master) if master.is_open => "open",
+            Role::Master(master) if master.is_open() => "open",
             Role::Master(_) if is_fetching => "elected, fetching what it lacks",
             Role::Master(_) => "elected, opening",
             Role::Slave(slave) if !slave.is_verified_prefix(tip) => "connecting to the master",
@@ -99,17 +118,9 @@ impl Role {
     }
 }
 
-impl Master {
-    fn fill_heartbeat(&self, beat: &mut Beat, cx: &Context) {
-        if let Some(space) = &mut beat.space {
-            self.report_space_needs(space, cx);
-        }
-        beat.open = self.is_open;
-        beat.drained_for = self.caught_up_handover_target(cx).map_or(0, |slave| slave.0);
-        self.fill_voter_change_fields(beat, cx);
-        let to_slaves: u64 =
-            self.followers.values().map(|follower| follower.transferred_bytes()).sum();
-        beat.opening_moved_bytes = self.bytes_fetched_to_open.total_bytes() + to_slaves;
-        beat.acknowledged_seq = if self.is_open { cx.acknowledged_position.seq().0 } else { 0 };
-    }
+/// Whether transactions that perhaps no other node has are damaged. They can be neither sent nor committed.
+fn has_uncommitted_damage(cx: &Context) -> bool {
+    let committed_end = cx.file.shelf().end_of(cx.file.committed()).unwrap_or(0);
+    let from = committed_end - committed_end % CHECK_BLOCK;
+    local_file::first_uncommitted_bad_block(from, DAMAGED_MASTER_PATIENCE_MS, cx).is_some()
 }

@@ -1,7 +1,6 @@
 //! The role of this node for the data: master, slave or neither.
 
 pub mod confirm;
-mod damaged;
 mod heartbeat;
 pub mod master;
 pub mod open;
@@ -10,11 +9,15 @@ pub mod slave;
 
 use serde::{Deserialize, Serialize};
 
+use self::master::Master;
+use self::master::voters::DataVoters;
+use self::open::OpenMaster;
+use self::open::acknowledged::seq_visible_on_master;
+use self::slave::Slave;
 use crate::control::{Mastership, State};
-use crate::node::handlers::role::master::Master;
-use crate::node::handlers::role::slave::Slave;
 use crate::node::state::{Context, MastershipInfo, consensus, local_file, members};
 use crate::replication::wire;
+use crate::types::Seq;
 
 /// What this node does with the data in the epoch that it has promised.
 #[derive(Serialize, Deserialize)]
@@ -22,7 +25,7 @@ pub enum Role {
     /// The node was fenced, or does not know the elected master yet.
     None,
     Slave(Slave),
-    Master(Box<Master>),
+    Master(Master),
 }
 
 impl Role {
@@ -34,13 +37,26 @@ impl Role {
         if let Role::Master(master) = self { Some(master) } else { None }
     }
 
+    pub fn as_open_master(&self) -> Option<&OpenMaster> {
+        self.as_master()?.as_open()
+    }
+
+    pub fn as_open_master_mut(&mut self) -> Option<&mut OpenMaster> {
+        self.as_master_mut()?.as_open_mut()
+    }
+
     pub fn as_slave_mut(&mut self) -> Option<&mut Slave> {
         if let Role::Slave(slave) = self { Some(slave) } else { None }
     }
 
     pub fn mastership_info(&self) -> Option<MastershipInfo> {
         self.as_master()
-            .map(|master| MastershipInfo { epoch: master.epoch, is_open: master.is_open })
+            .map(|master| MastershipInfo { epoch: master.epoch(), is_open: master.is_open() })
+    }
+
+    /// The last transaction that loads on this node can see. It never decreases, except when the file is cut back.
+    pub fn visible_seq(&self, cx: &Context) -> Seq {
+        if self.as_master().is_some() { seq_visible_on_master(cx) } else { cx.file.committed() }
     }
 
     pub fn on_control_changed(&mut self, before: &State, cx: &mut Context) {
@@ -79,12 +95,10 @@ impl Role {
         let is_this_process = elected.boot == cx.setup.boot || mutant!(MasterBootIgnored);
         if elected.master == me && is_this_process {
             if cx.voter.quarantine().is_none() {
-                let voters = elected.voters.clone();
-                let holder = elected.floor_holder;
-                let mut master = Master::new(me, epoch, voters, floor, holder, cx.now);
-                master.has_unsettled_voters =
-                    elected.voters != cx.control.voters() && !mutant!(OpenedNotAwaited);
-                *self = Role::Master(Box::new(master));
+                let are_settled =
+                    elected.voters == cx.control.voters() || mutant!(OpenedNotAwaited);
+                let voters = DataVoters::new(elected.voters.clone(), are_settled);
+                *self = Role::Master(Master::new(epoch, voters, floor, elected.floor_holder));
             }
         } else if elected.master != me && !members::is_witness(cx) {
             if !matches!(self, Role::Slave(slave) if slave.epoch() == epoch) {

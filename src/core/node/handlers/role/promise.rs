@@ -83,7 +83,7 @@ impl Role {
         cx.file.end_wait_for_space();
         let keeps_role = match self {
             Role::Master(master) => {
-                slog::info!(cx.log, "no longer master"; "epoch" => master.epoch.0, "fenced_by" => epoch.0);
+                slog::info!(cx.log, "no longer master"; "epoch" => master.epoch().0, "fenced_by" => epoch.0);
                 mutant!(FencedMasterGoesOn)
             }
             Role::Slave(_) | Role::None => mutant!(PromiseNotRechecked),

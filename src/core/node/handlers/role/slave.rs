@@ -138,7 +138,7 @@ impl Role {
         }
         match &*self {
             // Raft has elected this node in this epoch. So no other node can be its master.
-            Role::Master(master) if master.epoch == append.epoch => {
+            Role::Master(master) if master.epoch() == append.epoch => {
                 return Err(Refusal::Failed(AppendError::TwoMasters(append.epoch)));
             }
             Role::Master(_) => {}

@@ -202,17 +202,17 @@ fn a_request_for_oids_ends_with_its_session() {
     asks(&mut node, 2, &mut second);
     node.clients.on_client_input(Input::ClientClosed { conn: CLIENT }, &mut node.cx);
     asks(&mut node, 3, &mut second);
-    second.role.as_master_mut().unwrap().add_oid_block(Oid(0), Oid(100), &mut second.cx);
+    second.role.as_open_master_mut().unwrap().add_oid_block(Oid(0), Oid(100), &mut second.cx);
     assert_eq!(
-        second.role.as_master_mut().unwrap().oids().session_holding(Oid::ROOT),
+        second.role.as_open_master_mut().unwrap().oids().session_holding(Oid::ROOT),
         None,
         "it has heard of it"
     );
     let mut third = open_master(5, at(400));
     says(&mut third, at(400), 2, nothing_is_held(5));
-    third.role.as_master_mut().unwrap().add_oid_block(Oid(0), Oid(100), &mut third.cx);
+    third.role.as_open_master_mut().unwrap().add_oid_block(Oid(0), Oid(100), &mut third.cx);
     asks(&mut node, 401, &mut third);
-    assert_eq!(third.role.as_master_mut().unwrap().oids().session_holding(Oid::ROOT), None);
+    assert_eq!(third.role.as_open_master_mut().unwrap().oids().session_holding(Oid::ROOT), None);
     let wanted = node.clients.master_requests.iter();
     assert_eq!(wanted.filter(|(_, ask)| matches!(ask, RequestToMaster::NewOids { .. })).count(), 0);
 }
@@ -269,7 +269,7 @@ fn with_unsent_commit() -> (Core, Core) {
     let mut node = serving();
     let mut master = open_master(4, at(0));
     says(&mut master, at(1), 2, nothing_is_held(4));
-    master.role.as_master_mut().unwrap().add_oid_block(Oid(0), Oid(100), &mut master.cx);
+    master.role.as_open_master_mut().unwrap().add_oid_block(Oid(0), Oid(100), &mut master.cx);
     client_says(&mut node, CLIENT, b"N");
     assert_eq!(sent(&asks(&mut node, 2, &mut master)), [0; 8]);
     client_says(&mut node, CLIENT, b"C");

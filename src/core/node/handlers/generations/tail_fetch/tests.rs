@@ -44,7 +44,7 @@ fn is_elected(core: &mut Core, epoch: u64, reason: Reason, floor: Tip) -> Vec<Ac
     };
     decide(core, Command::Elect(elect));
     core.act_on_election_phase(None);
-    core.role.as_master_mut().unwrap().poll(core.generations.tail_fetch.is_some(), &mut core.cx);
+    core.role.poll_master(core.generations.tail_fetch.is_some(), &mut core.cx);
     asked_for(core)
 }
 
@@ -57,7 +57,7 @@ fn probes(actions: &[Action]) -> usize {
 }
 
 fn has_started(core: &Core) -> bool {
-    matches!(&core.role, Role::Master(master) if master.has_started())
+    matches!(&core.role, Role::Master(master) if master.replicator().is_some())
 }
 
 /// Regression: an elected node asked the node with the

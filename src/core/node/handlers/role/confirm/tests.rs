@@ -2,10 +2,11 @@ use packmaster_proto::replication::client_request::Ask as SentAsk;
 
 use super::*;
 use crate::durus::RequestToMaster;
+use crate::node::handlers::role::master::Master;
 use crate::node::testing::open_master;
 use crate::node::{Action, Core};
 use crate::replication::requests::RequestEnvelope;
-use crate::types::Now;
+use crate::types::{BootId, Now};
 
 const EPOCH: u64 = 3;
 const PROXY: u64 = 40;
@@ -15,7 +16,8 @@ fn master_with_proxy() -> Core {
     let mut core = open_master(EPOCH, Now { mono_us: 1, wall_us: 1 });
     let proxy = Some(pb::Enrollment { incarnation: INCARNATION, ..Default::default() });
     let register = pb::Register { epoch: EPOCH, boot: PROXY, proxy, ..Default::default() };
-    core.role.as_master_mut().unwrap().accept_registration(NodeId(2), register, 1, &mut core.cx);
+    let master = core.role.as_open_master_mut().unwrap();
+    master.accept_registration(NodeId(2), register, 1, &mut core.cx);
     core
 }
 
@@ -33,7 +35,7 @@ fn only_the_registered_incarnation_of_a_proxy_gets_the_position_of_an_open_maste
     assert_eq!(ask(&mut core, EPOCH, PROXY, INCARNATION - 1), (true, false));
     assert_eq!(ask(&mut core, EPOCH, PROXY + 2, INCARNATION), (true, false));
     assert_eq!(ask(&mut core, EPOCH - 1, PROXY, INCARNATION), (false, false));
-    core.role.as_master_mut().unwrap().is_open = false;
+    core.role = Role::Master(Master::elected_of_three(Epoch(EPOCH), &core.cx));
     assert_eq!(ask(&mut core, EPOCH, PROXY, INCARNATION), (true, false));
 }
 

@@ -1,26 +1,18 @@
 //! Lets the tests of other machines set up a mastership.
 
-use crate::durus::OidPool;
-use crate::node::handlers::role::master::Master;
-use crate::replication::follower::FollowerProgress;
-use crate::types::{NodeId, Seq};
+use super::*;
 
 impl Master {
-    pub fn set_open(&mut self) {
-        self.is_open = true;
+    /// Node 1 of three, just elected.
+    pub fn elected_of_three(epoch: Epoch, cx: &Context) -> Master {
+        let voters = DataVoters::new([1, 2, 3].map(NodeId).to_vec(), true);
+        Master::new(epoch, voters, cx.file.durable_position(), NodeId(1))
     }
 
-    /// The epoch has begun at `start`, and has this slave.
-    pub fn set_started(&mut self, start: Seq, slave: NodeId, follower: FollowerProgress) {
-        self.start_seq = Some(start);
-        self.followers.insert(slave, follower);
-    }
-
-    pub fn has_started(&self) -> bool {
-        self.start_seq.is_some()
-    }
-
-    pub fn oids(&self) -> &OidPool {
-        &self.oid_pool
+    /// Opens the epoch without slaves or oids, as if the last transaction were its start.
+    pub fn set_open(&mut self, cx: &Context) {
+        let replicator = Replicator::new(self.epoch, self.voters.ids(), cx.file.tip().seq);
+        let open = OpenMaster::new(replicator, self.voters.ids(), OidPool::default(), cx);
+        self.phase = Phase::Open(Box::new(open));
     }
 }

@@ -11,17 +11,16 @@ use std::sync::Arc;
 use packmaster_proto::control::DiskSpace;
 use serde::{Deserialize, Serialize};
 
+use super::asker::RequestKey;
+use super::register::Registrations;
 use crate::delays::{NO_SPACE_REFUSAL_DELAY_MS, NO_SPACE_REPORTED_MS, SPACE_ELECTION_WAIT_MS};
 use crate::durus::ForwardedCommit;
-use crate::node::handlers::role::Role;
-use crate::node::handlers::role::master::Master;
-use crate::node::handlers::role::open::RequestKey;
 use crate::node::state::{Context, WaitingCommits, local_file, peers};
 use crate::policy::commit_space::{self, Admission, VoterSpace};
 use crate::policy::disk_space::{self, FREE_BYTES_MIN};
 use crate::policy::pack_room::{Line, Room, Voter};
 use crate::policy::{eligible, pack_start};
-use crate::types::{NodeId, Now, bytes_text};
+use crate::types::{NodeId, Now};
 
 /// Upper bounds for the bytes that a transaction has besides its records: once, and for each record.
 const TRANSACTION_OVERHEAD_BYTES: u64 = 256;
@@ -35,8 +34,10 @@ pub enum WithoutSpace {
     Refuse,
 }
 
-#[derive(Default, Serialize, Deserialize)]
-pub struct CommitsWithoutSpace {
+/// Decides whether the voters have space for a commit, and keeps the commits for which they have none.
+#[derive(Serialize, Deserialize)]
+pub struct CommitSpace {
+    data_voters: Vec<NodeId>,
     waiting: Vec<WaitingCommit>,
     /// The length of the last refused commit, and when it was refused.
     last_refused_len_and_time: Option<(u64, Now)>,
@@ -48,21 +49,6 @@ struct WaitingCommit {
     commit: Arc<ForwardedCommit>,
     transaction_bytes: u64,
     waiting_since: Now,
-}
-
-impl CommitsWithoutSpace {
-    fn transaction_lengths(&self) -> impl Iterator<Item = u64> {
-        self.waiting.iter().map(|waiting| waiting.transaction_bytes)
-    }
-
-    fn recently_refused_bytes(&self, now: Now) -> Option<u64> {
-        let (bytes, at) = self.last_refused_len_and_time?;
-        (now.since_ms(at) < NO_SPACE_REPORTED_MS).then_some(bytes)
-    }
-
-    pub fn contains(&self, asker: &RequestKey) -> bool {
-        self.waiting.iter().any(|waiting| waiting.request_key == *asker)
-    }
 }
 
 fn estimated_tx_bytes(commit: &ForwardedCommit) -> u64 {
@@ -122,7 +108,29 @@ fn fits_on_own_disk(bytes: u64, cx: &Context) -> bool {
     bytes <= cx.file.space_for_commits_bytes() && !cx.file.is_disk_full()
 }
 
-impl Master {
+impl CommitSpace {
+    pub fn new(data_voters: &[NodeId]) -> CommitSpace {
+        let data_voters = data_voters.to_vec();
+        CommitSpace { data_voters, waiting: Vec::new(), last_refused_len_and_time: None }
+    }
+
+    pub fn is_waiting(&self, asker: &RequestKey) -> bool {
+        self.waiting.iter().any(|waiting| waiting.request_key == *asker)
+    }
+
+    pub fn longest_waiting_bytes(&self) -> Option<u64> {
+        self.transaction_lengths().max()
+    }
+
+    fn transaction_lengths(&self) -> impl Iterator<Item = u64> {
+        self.waiting.iter().map(|waiting| waiting.transaction_bytes)
+    }
+
+    fn recently_refused_bytes(&self, now: Now) -> Option<u64> {
+        let (bytes, at) = self.last_refused_len_and_time?;
+        (now.since_ms(at) < NO_SPACE_REPORTED_MS).then_some(bytes)
+    }
+
     fn decide_space_admission(&self, bytes: u64, cx: &Context) -> Admission {
         let others = self.data_voters.iter().filter(|voter| **voter != cx.setup.id);
         let others: Vec<_> = others.map(|voter| voter_space_for(*voter, bytes, cx)).collect();
@@ -147,8 +155,8 @@ impl Master {
     }
 
     pub fn commits_waiting_for_space(&self, cx: &Context) -> WaitingCommits {
-        let longest = self.commits_without_space.transaction_lengths().max();
-        let wanted = longest.max(self.commits_without_space.recently_refused_bytes(cx.now));
+        let longest = self.longest_waiting_bytes();
+        let wanted = longest.max(self.recently_refused_bytes(cx.now));
         WaitingCommits {
             bytes: longest.unwrap_or(0),
             are_held_for_pack: wanted.is_some_and(|bytes| self.takes_room_for_pack(bytes, cx)),
@@ -171,27 +179,16 @@ impl Master {
         if self.decide_space_admission(0, cx) == Admission::Refuse {
             return Some(0);
         }
-        let refused = self.commits_without_space.recently_refused_bytes(cx.now);
+        let refused = self.recently_refused_bytes(cx.now);
         refused.filter(|bytes| self.decide_space_admission(*bytes, cx) != Admission::Append)
     }
 
     pub fn report_space_needs(&self, space: &mut DiskSpace, cx: &Context) {
         space.wanted_bytes = self.bytes_for_other_master(cx).unwrap_or(0);
-        if self.is_open
-            && let Some(bytes) = self.refused_commit_len(cx)
-        {
+        if let Some(bytes) = self.refused_commit_len(cx) {
             space.refuses_commits = true;
             space.refused_bytes = bytes;
         }
-    }
-
-    /// Whether this master, beside a witness, should continue without the slave. It does not if its own disk is nearly
-    /// full: that would gain few commits, and no other node could serve reads after a failure.
-    pub fn is_blocked_by_full_slave(&self, slave: NodeId, cx: &Context) -> bool {
-        let bytes = self.commits_without_space.transaction_lengths().max().unwrap_or(0);
-        cx.file.has_disk_reserve()
-            && voter_space_for(slave, bytes, cx) == VoterSpace::Short
-            && fits_on_own_disk(bytes + FREE_BYTES_MIN, cx)
     }
 
     pub fn voters_have_space_for(&self, commit: &ForwardedCommit, cx: &mut Context) -> bool {
@@ -213,15 +210,15 @@ impl Master {
         let transaction_bytes = estimated_tx_bytes(&commit);
         let waiting_since = cx.now;
         let waiting = WaitingCommit { request_key, commit, transaction_bytes, waiting_since };
-        self.commits_without_space.waiting.push(waiting);
+        self.waiting.push(waiting);
     }
 
     /// Makes the refusal of a commit final, and reports it.
     pub fn refuse_commit_for_space(&mut self, commit: &ForwardedCommit, cx: &mut Context) {
         cx.file.remember_refused_commit(commit.commit_id);
         let bytes = estimated_tx_bytes(commit);
-        let is_news = self.commits_without_space.recently_refused_bytes(cx.now).is_none();
-        self.commits_without_space.last_refused_len_and_time = Some((bytes, cx.now));
+        let is_news = self.recently_refused_bytes(cx.now).is_none();
+        self.last_refused_len_and_time = Some((bytes, cx.now));
         if !is_news {
             return;
         }
@@ -234,58 +231,39 @@ impl Master {
         cx.request_heartbeat();
     }
 
-    /// Appends or refuses the commits that have waited for space.
-    pub fn poll_commits_without_space(&mut self, cx: &mut Context) {
-        while let Some(due) = self.take_commit_to_recheck(cx) {
-            let WaitingCommit { request_key: asker, commit, .. } = due;
-            if let Err(why) = self.check_and_append(asker, commit, None, WithoutSpace::Refuse, cx) {
-                slog::warn!(cx.log, "can't check a commit that has waited for disk space"; "why" => why.reason());
-            }
-        }
-    }
-
-    fn take_commit_to_recheck(&mut self, cx: &Context) -> Option<WaitingCommit> {
-        if self.handover_target(cx).is_some() || self.large_commit_in_progress.is_some() {
-            return None;
-        }
+    /// Takes the next commit that must be checked again.
+    pub fn take_due(
+        &mut self,
+        registered: &Registrations,
+        cx: &Context,
+    ) -> Option<(RequestKey, Arc<ForwardedCommit>)> {
         loop {
-            let mut waiting = self.commits_without_space.waiting.iter();
+            let mut waiting = self.waiting.iter();
             let index = waiting.position(|waiting| self.is_space_recheck_due(waiting, cx))?;
-            let due = self.commits_without_space.waiting.remove(index);
+            let due = self.waiting.remove(index);
             // The next process of the node may have given the same oids to other sessions.
-            if self.is_sender_registered(&due.request_key) {
-                return Some(due);
+            if registered.has_sender(&due.request_key) {
+                return Some((due.request_key, due.commit));
             }
         }
     }
 
     /// The length of a waiting commit that fits on enough other voters, but not on this master.
-    fn bytes_for_other_master(&self, cx: &Context) -> Option<u64> {
+    pub fn bytes_for_other_master(&self, cx: &Context) -> Option<u64> {
         let fits_only_elsewhere = |bytes: &u64| {
             !fits_on_own_disk(*bytes, cx)
                 && !fits_after_release(*bytes, cx)
                 && !self.takes_room_for_pack(*bytes, cx)
                 && self.decide_space_admission(*bytes, cx) == Admission::Wait
         };
-        self.commits_without_space.transaction_lengths().filter(fits_only_elsewhere).max()
+        self.transaction_lengths().filter(fits_only_elsewhere).max()
     }
 }
 
-impl Role {
-    pub fn own_disk_shortage_reason(&self, cx: &Context) -> Option<String> {
-        if cx.file.is_waiting_for_space() && cx.file.space_for_commits_bytes() >= FREE_BYTES_MIN {
-            return Some("the commits that it has missed do not fit on its disk".to_owned());
-        }
-        if cx.file.is_disk_full() {
-            return Some("its disk is full".to_owned());
-        }
-        if let Some(bytes) = self.as_master().and_then(|master| master.bytes_for_other_master(cx)) {
-            return Some(format!("its disk has no space for a commit of {}", bytes_text(bytes)));
-        }
-        // Older files and the file of a pack take their space only for a time.
-        let room_bytes = cx.file.capacity().map(|it| it.bytes.saturating_sub(cx.file.tip().offset));
-        let free_bytes =
-            room_bytes.or(cx.file.free_disk_bytes()).filter(|bytes| *bytes < FREE_BYTES_MIN)?;
-        Some(format!("its disk is nearly full: {} KiB are left", free_bytes >> 10))
-    }
+/// Whether this master, beside a witness, should continue without the slave. It does not if its own disk is nearly
+/// full: that would gain few commits, and no other node could serve reads after a failure.
+pub fn is_blocked_by_full_slave(slave: NodeId, bytes: u64, cx: &Context) -> bool {
+    cx.file.has_disk_reserve()
+        && voter_space_for(slave, bytes, cx) == VoterSpace::Short
+        && fits_on_own_disk(bytes + FREE_BYTES_MIN, cx)
 }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::delays::{HOLD_COMMITS_AGAIN_MS, HOLD_COMMITS_MS};
 use crate::failover::speed::Steps;
-use crate::node::handlers::role::master::Master;
+use crate::node::handlers::role::master::replicator::Replicator;
 use crate::node::state::{Context, speed};
 use crate::types::NodeId;
 
@@ -22,53 +22,46 @@ pub struct HandoverCommitHold {
     is_catch_up_reported: bool,
 }
 
-impl Master {
+impl HandoverCommitHold {
     /// Begins to hold commits for `slave`. The leader repeats this request; after a failed attempt there is a
     /// pause.
-    pub fn hold_commits_for_handover(&mut self, slave: NodeId, cx: &mut Context) {
-        if !self.is_open {
-            return;
-        }
+    pub fn begin(&mut self, slave: NodeId, cx: &mut Context) {
         let now_us = cx.now.mono_us;
         let hold_us = (HOLD_COMMITS_MS + speed::time_for_ms(Steps::COMMIT, cx)) * 1000;
-        let hold = &mut self.handover_hold.target_and_deadline_us;
+        let hold = &mut self.target_and_deadline_us;
         if hold.is_none_or(|(_, until_us)| now_us >= until_us + HOLD_COMMITS_AGAIN_MS * 1000) {
             *hold = Some((slave, now_us + hold_us));
             slog::info!(cx.log, "pack: commits are held, to hand over"; "to" => slave.0);
         }
     }
 
-    pub fn end_handover_hold(&mut self) {
-        self.handover_hold = HandoverCommitHold::default();
-    }
-
-    pub fn handover_target(&self, cx: &Context) -> Option<NodeId> {
-        let (slave, until_us) = self.handover_hold.target_and_deadline_us?;
+    pub fn target(&self, cx: &Context) -> Option<NodeId> {
+        let (slave, until_us) = self.target_and_deadline_us?;
         (cx.now.mono_us < until_us).then_some(slave)
     }
 
-    pub fn caught_up_handover_target(&self, cx: &Context) -> Option<NodeId> {
-        let slave = self.handover_target(cx)?;
+    pub fn caught_up_target(&self, replicator: &Replicator, cx: &Context) -> Option<NodeId> {
+        let slave = self.target(cx)?;
         let tip = cx.file.tip();
-        let has_all =
-            self.followers.get(&slave).is_some_and(|follower| follower.durable_tip() == tip);
+        let has_all = replicator
+            .followers()
+            .get(&slave)
+            .is_some_and(|follower| follower.durable_tip() == tip);
         (has_all && cx.file.committed() == tip.seq).then_some(slave)
     }
 
     /// Sends a heartbeat once, as soon as the slave has everything.
-    pub fn report_handover_catch_up(&mut self, cx: &mut Context) {
-        if self.caught_up_handover_target(cx).is_some() && !self.handover_hold.is_catch_up_reported
-        {
-            self.handover_hold.is_catch_up_reported = true;
+    pub fn report_catch_up(&mut self, replicator: &Replicator, cx: &mut Context) {
+        if self.caught_up_target(replicator, cx).is_some() && !self.is_catch_up_reported {
+            self.is_catch_up_reported = true;
             cx.request_heartbeat();
-        } else if self.handover_target(cx).is_none() {
-            self.handover_hold.is_catch_up_reported = false;
+        } else if self.target(cx).is_none() {
+            self.is_catch_up_reported = false;
         }
     }
 
     /// When the master stops holding commits for a handover, in microseconds of the monotonic clock.
-    pub fn handover_hold_end_us(&self) -> Option<u64> {
-        let (_, until_us) = self.handover_hold.target_and_deadline_us?;
-        (!self.held_commits.is_empty()).then_some(until_us)
+    pub fn end_us(&self) -> Option<u64> {
+        self.target_and_deadline_us.map(|(_, until_us)| until_us)
     }
 }

@@ -9,17 +9,15 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::asker::RequestKey;
 use crate::durus::ForwardedCommit;
-use crate::node::handlers::role::master::Master;
-use crate::node::handlers::role::open::RequestKey;
-use crate::node::handlers::role::open::full_disks::WithoutSpace;
 use crate::node::state::Context;
 use crate::shelf::TxBuilder;
 
 /// The commit whose transaction is being built.
 #[derive(Serialize, Deserialize)]
 pub struct LargeCommit {
-    pub(super) request_key: RequestKey,
+    asker: RequestKey,
     commit: Arc<ForwardedCommit>,
     tx_builder: TxBuilder,
 }
@@ -29,39 +27,22 @@ pub fn needs_several_steps(commit: &ForwardedCommit, cx: &Context) -> bool {
     commit.bytes() > cx.setup.pacing.piece_max
 }
 
-impl Master {
-    pub fn begin_large_commit(
-        &mut self,
-        request_key: RequestKey,
-        commit: Arc<ForwardedCommit>,
-        cx: &mut Context,
-    ) {
+impl LargeCommit {
+    pub fn new(asker: RequestKey, commit: Arc<ForwardedCommit>, cx: &Context) -> LargeCommit {
         let tx_builder = TxBuilder::new(&cx.file.tip().chain, &commit.records);
-        assert!(self.large_commit_in_progress.is_none(), "other commits are held meanwhile");
-        self.large_commit_in_progress = Some(LargeCommit { request_key, commit, tx_builder });
+        LargeCommit { asker, commit, tx_builder }
     }
 
-    pub fn is_building_large_commit(&self) -> bool {
-        self.large_commit_in_progress.is_some()
+    pub fn asker(&self) -> RequestKey {
+        self.asker
     }
 
-    /// Builds the next piece. After the last one the commit is appended.
-    pub fn continue_large_commit(&mut self, cx: &mut Context) {
-        let bytes_max = cx.setup.pacing.piece_max as usize;
-        let Some(mut large) = self.large_commit_in_progress.take() else { return };
-        if !large.tx_builder.add_records(&large.commit.records, bytes_max) {
-            self.large_commit_in_progress = Some(large);
-            return;
-        }
-        let LargeCommit { request_key: asker, commit, tx_builder } = large;
-        // The next process of the node may have given the same oids to other sessions.
-        if !self.is_sender_registered(&asker) {
-            return;
-        }
-        let Some(commit) = self.hold_or_return_commit(asker, commit, cx) else { return };
-        let done = self.check_and_append(asker, commit, Some(tx_builder), WithoutSpace::Wait, cx);
-        if let Err(why) = done {
-            slog::warn!(cx.log, "can't check a large commit"; "why" => why.reason());
-        }
+    /// Returns whether this piece was the last.
+    pub fn build_next_piece(&mut self, cx: &Context) -> bool {
+        self.tx_builder.add_records(&self.commit.records, cx.setup.pacing.piece_max as usize)
+    }
+
+    pub fn into_parts(self) -> (Arc<ForwardedCommit>, TxBuilder) {
+        (self.commit, self.tx_builder)
     }
 }

@@ -17,22 +17,47 @@ use packmaster_proto::replication as pb;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
+use super::OpenMaster;
+use super::asker::{RequestKey, send_answer};
 use crate::control::PROXIES_MAX;
 use crate::durus::{
     BLOCK_SESSION_ID, ForwardedCommit, MasterAnswer, OidOwnership, RemovedOidsStillCached,
     SessionHost, SessionKey,
 };
 use crate::node::handlers::role::Role;
-use crate::node::handlers::role::master::Master;
-use crate::node::handlers::role::open::{RequestKey, send_answer};
 use crate::node::state::{Context, HandlerResult, consensus, refuse};
 use crate::replication::{requests, wire};
 use crate::types::{BootId, Generation, NodeId, Oid};
 
+#[derive(Default, Serialize, Deserialize)]
+pub struct Registrations(BTreeMap<SessionHost, OidHolderRegistration>);
+
+impl Registrations {
+    /// Whether the request comes from the process and the incarnation that have registered last.
+    pub fn has_sender(&self, asker: &RequestKey) -> bool {
+        self.0.get(&asker.session_host()).is_some_and(|known| known.is_sender_of(asker))
+    }
+
+    /// The node that this incarnation of a proxy follows. None if the incarnation has not registered.
+    pub fn node_of_proxy(&self, proxy: BootId, incarnation: u64) -> Option<NodeId> {
+        let known = self.0.get(&SessionHost::Proxy(proxy))?;
+        (known.incarnation == incarnation).then_some(known.via_node)
+    }
+
+    /// Whether the commit would store a new object in place of a restored one. The transaction may have begun before
+    /// its session learned of the restore.
+    pub fn overwrites_revived_object(&self, asker: &RequestKey, commit: &ForwardedCommit) -> bool {
+        let Some(known) = self.0.get(&asker.session_host()) else { return false };
+        let of = |session| known.revived_oids_by_session.get(&session).into_iter().flatten();
+        of(commit.session).any(|oid| commit.records.iter().any(|(stored, _)| stored == oid))
+            || of(BLOCK_SESSION_ID).any(|oid| commit.claimed.contains(oid))
+    }
+}
+
 /// What the master remembers of a node or proxy that has registered the oids of its sessions.
 #[derive(Serialize, Deserialize)]
-pub struct OidHolderRegistration {
-    pub(super) boot: BootId,
+struct OidHolderRegistration {
+    boot: BootId,
     /// The node that has sent the registration, or passed it on for a proxy.
     via_node: NodeId,
     incarnation: u64,
@@ -43,14 +68,6 @@ pub struct OidHolderRegistration {
 }
 
 impl OidHolderRegistration {
-    /// Whether the commit would store a new object in place of a restored one. The transaction may have begun before
-    /// its session learned of the restore.
-    pub fn overwrites_revived_object(&self, commit: &ForwardedCommit) -> bool {
-        let of = |session| self.revived_oids_by_session.get(&session).into_iter().flatten();
-        of(commit.session).any(|oid| commit.records.iter().any(|(stored, _)| stored == oid))
-            || of(BLOCK_SESSION_ID).any(|oid| commit.claimed.contains(oid))
-    }
-
     fn is_sender_of(&self, asker: &RequestKey) -> bool {
         self.boot == asker.boot && self.incarnation == asker.proxy_incarnation
     }
@@ -79,9 +96,9 @@ impl Role {
         if is_of_peer && beat.is_some_and(|beat| beat.boot != register.boot) {
             return Ok(());
         }
-        match self {
-            Role::Master(master) if master.is_open => master.register_or_defer(from, register, cx),
-            _ => {
+        match self.as_open_master_mut() {
+            Some(master) => master.register_or_defer(from, register, cx),
+            None => {
                 defer_for_coming_epoch(from, register, cx);
                 Ok(())
             }
@@ -89,17 +106,7 @@ impl Role {
     }
 }
 
-impl Master {
-    pub fn is_sender_registered(&self, asker: &RequestKey) -> bool {
-        self.registered.get(&asker.session_host()).is_some_and(|known| known.is_sender_of(asker))
-    }
-
-    /// The node that this incarnation of a proxy follows. None if the incarnation has not registered.
-    pub fn node_of_proxy(&self, proxy: BootId, incarnation: u64) -> Option<NodeId> {
-        let known = self.registered.get(&SessionHost::Proxy(proxy))?;
-        (known.incarnation == incarnation).then_some(known.via_node)
-    }
-
+impl OpenMaster {
     /// The evidence that a proxy comes from another history, if there is any.
     fn lost_history_evidence(&self, register: &pb::Register, cx: &Context) -> Option<&'static str> {
         if mutant!(PositionNotProved) {
@@ -121,7 +128,7 @@ impl Master {
         }
         // Only the oids of a first registration are checked: commits that use them may overtake a later registration.
         let host = SessionHost::Proxy(BootId(register.boot));
-        let is_first = !self.registered.contains_key(&host);
+        let is_first = !self.registered.0.contains_key(&host);
         let block =
             register.pools.iter().filter(|pool| is_first && pool.session == BLOCK_SESSION_ID);
         let key = SessionKey { host, conn_number: BLOCK_SESSION_ID };
@@ -133,18 +140,13 @@ impl Master {
             .flat_map(|pool| &pool.oids)
             .map(|oid| Oid(*oid))
             .filter(|oid| !(missed_restore && is_oid_revived(*oid, cx)))
-            .map(|oid| self.oid_pool.ownership_of(key, oid, &exists))
+            .map(|oid| self.oids.pool().ownership_of(key, oid, &exists))
             .any(|owner| matches!(owner, OidOwnership::Existing | OidOwnership::Foreign));
         is_taken.then_some("it has oids that were given to others")
     }
 
-    /// The proxy that holds the oid of a missing root, if another client waits for the root.
-    pub fn proxy_blocking_root_creation(&self) -> Option<BootId> {
-        self.root_creation_arbiter.blocking_proxy()
-    }
-
     pub fn process_early_registrations(&mut self, cx: &mut Context) {
-        let epoch = self.epoch;
+        let epoch = self.epoch();
         let kept = std::mem::take(cx.peers.early_registrations_mut()).into_values();
         for (from, register) in kept.filter(|(_, register)| register.epoch == epoch.0) {
             let done = self.process_registration(from, register, cx);
@@ -152,13 +154,10 @@ impl Master {
         }
     }
 
-    pub fn on_proxy_enrollment_changed(&mut self, proxy: BootId, cx: &mut Context) {
-        if !self.is_open {
-            return;
-        }
+    pub(super) fn on_proxy_enrollment_changed(&mut self, proxy: BootId, cx: &mut Context) {
         let holder = SessionHost::Proxy(proxy);
-        self.registered.remove(&holder);
-        self.oid_pool.unregister_host(holder);
+        self.registered.0.remove(&holder);
+        self.oids.pool_mut().unregister_host(holder);
         if let Some((from, register)) = cx.peers.early_registrations_mut().remove(&holder) {
             let done = self.register_or_defer(from, register, cx);
             cx.log_if_message_refused(from, done);
@@ -172,7 +171,7 @@ impl Master {
         register: pb::Register,
         cx: &mut Context,
     ) -> HandlerResult {
-        if register.epoch == self.epoch.0 {
+        if register.epoch == self.epoch().0 {
             return self.process_registration(from, register, cx);
         }
         defer_for_coming_epoch(from, register, cx);
@@ -235,13 +234,15 @@ impl Master {
         let holder = session_host_of(from, &register);
         let boot = BootId(register.boot);
         let incarnation = incarnation(&register);
-        if self.registered.get(&holder).is_some_and(|known| known.incarnation > incarnation) {
+        if self.registered.0.get(&holder).is_some_and(|known| known.incarnation > incarnation) {
             return;
         }
         let pools: Vec<_> = register.pools.into_iter().map(wire::pool).collect();
         let shelf = cx.file.shelf();
-        let mut revoked =
-            self.oid_pool.register_host_oids(holder, boot, &pools, &|oid| shelf.contains(oid));
+        let mut revoked = self
+            .oids
+            .pool_mut()
+            .register_host_oids(holder, boot, &pools, &|oid| shelf.contains(oid));
         let knows_restore = cx.control.last_restore().is_some() && !mutant!(RevivedOidOverwritten);
         if matches!(holder, SessionHost::Proxy(_)) || knows_restore {
             revoked = revoke_oids_in_use(revoked, &pools, |oid| shelf.contains(oid));
@@ -266,37 +267,36 @@ impl Master {
             revived_oids_by_session,
         };
         // Turns of an earlier process or incarnation have ended.
-        self.turn_queue.retain(|turn| {
-            turn.reply_to.session_host() != holder || registered.is_sender_of(&turn.reply_to)
-        });
-        self.registered.insert(holder, registered);
+        self.held
+            .retain_turns(|asker| asker.session_host() != holder || registered.is_sender_of(asker));
+        self.registered.0.insert(holder, registered);
         let revoked =
             revoked.into_iter().map(|(session, oids)| wire::put_pool(session, oids)).collect();
-        let reply = pb::RegisterReply { epoch: self.epoch.0, boot: boot.0, revoked, enrolled };
+        let reply = pb::RegisterReply { epoch: self.epoch().0, boot: boot.0, revoked, enrolled };
         cx.send(from, Kind::RegisterReply(reply));
         self.update_reusable_oids(cx);
     }
 
-    pub fn on_clients_notified_of_pack(
+    pub(super) fn on_clients_notified_of_pack(
         &mut self,
         asker: RequestKey,
         generation: Generation,
         cx: &mut Context,
     ) {
-        if let Some(known) = self.registered.get_mut(&asker.session_host()) {
+        if let Some(known) = self.registered.0.get_mut(&asker.session_host()) {
             known.notified_generation = known.notified_generation.max(generation);
         }
         self.update_reusable_oids(cx);
         send_answer(asker, MasterAnswer::Done, cx);
     }
 
-    pub fn on_still_cached_report(
+    pub(super) fn on_still_cached_report(
         &mut self,
         asker: RequestKey,
         cached: RemovedOidsStillCached,
         cx: &mut Context,
     ) {
-        if let Some(known) = self.registered.get_mut(&asker.session_host())
+        if let Some(known) = self.registered.0.get_mut(&asker.session_host())
             && cached.generation == cx.file.generation()
         {
             known.removed_oids_still_cached = Some(cached);
@@ -320,16 +320,18 @@ impl Master {
                 || known.cached_removed_oids(generation).is_some()
                 || mutant!(HolesBeforeTold)
         };
-        let all_registered = hosts.iter().all(|id| self.registered.contains_key(id));
-        let all_notified = hosts.iter().all(|id| self.registered.get(id).is_some_and(has_notified));
+        let all_registered = hosts.iter().all(|id| self.registered.0.contains_key(id));
+        let all_notified =
+            hosts.iter().all(|id| self.registered.0.get(id).is_some_and(has_notified));
         let holes_are_safe = all_notified || mutant!(HolesTooEarly);
-        self.oid_pool.set_usable_sources(all_registered || mutant!(HolesTooEarly), holes_are_safe);
+        let pool = self.oids.pool_mut();
+        pool.set_usable_sources(all_registered || mutant!(HolesTooEarly), holes_are_safe);
         let cached =
-            self.registered.values().filter_map(|known| known.cached_removed_oids(generation));
+            self.registered.0.values().filter_map(|known| known.cached_removed_oids(generation));
         let cached = cached.cloned().reduce(|all, oids| all | oids);
-        self.oid_pool.set_still_cached_oids(if !mutant!(HolesBeforeTold) { cached } else { None });
-        if all_registered && !self.waiting_oid_requests.is_empty() {
-            self.grant_waiting_oid_requests(cx);
+        pool.set_still_cached_oids(if !mutant!(HolesBeforeTold) { cached } else { None });
+        if all_registered {
+            self.oids.grant_waiting_requests(&self.registered, cx);
         }
     }
 }

@@ -8,7 +8,7 @@ use packmaster_proto::replication::client_reply::Answer;
 use packmaster_proto::replication::client_request::Ask;
 use roaring::RoaringTreemap;
 
-use super::verify_uncommitted_position;
+use super::commits::verify_uncommitted_position;
 use crate::delays::RetryTimer;
 use crate::durus::SessionHost;
 use crate::node::state::{DiskTaskPurpose, consensus};
@@ -116,10 +116,10 @@ fn requests_for_oids_of_an_ended_process_are_dropped() {
     says(&mut core, at(2), 2, asks(21, 1, oids(8)));
     says(&mut core, at(3), 2, registers(22));
     let mut out = says(&mut core, at(4), 2, asks(22, 1, oids(3)));
-    core.role.as_master_mut().unwrap().add_oid_block(Oid(0), Oid(100), &mut core.cx);
+    core.role.as_open_master_mut().unwrap().add_oid_block(Oid(0), Oid(100), &mut core.cx);
     out.append(&mut asked_for(&mut core));
     assert_eq!(answered(&out), [(22, 1)]);
-    let owner = core.role.as_master_mut().unwrap().oid_pool.session_holding(Oid::ROOT).unwrap();
+    let owner = core.role.as_open_master_mut().unwrap().oids().session_holding(Oid::ROOT).unwrap();
     assert_eq!((owner.host, owner.conn_number), (SessionHost::Node(NodeId(2)), 3));
 }
 
@@ -128,7 +128,8 @@ fn requests_for_oids_of_an_ended_process_are_dropped() {
 fn free_oids_are_used_beside_clients_that_have_not_synced() {
     let mut core = open_master(0, at(0));
     let base = crate::durus::FileOidBounds { packed_oids_end: Oid(100), ..Default::default() };
-    core.role.as_master_mut().unwrap().oid_pool = crate::durus::OidPool::new(base, Oid(100));
+    *core.role.as_open_master_mut().unwrap().oids.pool_mut() =
+        crate::durus::OidPool::new(base, Oid(100));
     let generation = core.cx.file.generation().0;
     let cached = |oids: &[u64]| {
         let oids = crate::replication::requests::encode_oid_set(&oids.iter().collect());
@@ -166,7 +167,6 @@ fn an_answer_goes_to_the_process_that_asked() {
     let mut core = open_master(0, at(0));
     says(&mut core, at(1), 2, registers(21));
     says(&mut core, at(2), 2, asks(21, 1, Ask::Sync(pb::Sync::default())));
-    core.role.as_master_mut().unwrap().poll_confirm_round(&mut core.cx);
     says(&mut core, at(3), 2, registers(22));
     let confirm = pb::ConfirmReply { epoch: 0, boot: 11, round: 1 };
     let out = says(&mut core, at(4), 3, Message::ConfirmReply(confirm));
@@ -180,10 +180,10 @@ fn commits_held_for_a_hand_over_continue_after_a_timeout() {
     says(&mut core, at(1), 2, registers(21));
     let oids = Ask::NewOids(pb::NewOids { session: 3, count: 1 });
     says(&mut core, at(2), 2, asks(21, 1, oids));
-    core.role.as_master_mut().unwrap().add_oid_block(Oid(0), Oid(100), &mut core.cx);
+    core.role.as_open_master_mut().unwrap().add_oid_block(Oid(0), Oid(100), &mut core.cx);
     let tip = core.cx.file.tip().seq;
     core.cx.now = at(10);
-    core.role.as_master_mut().unwrap().hold_commits_for_handover(NodeId(2), &mut core.cx);
+    core.role.as_open_master_mut().unwrap().hold_commits_for_handover(NodeId(2), &mut core.cx);
     let record = crate::shelf::testing::record(0, b"root", &[]);
     let commit = Ask::Commit(pb::Commit {
         commit_id: vec![7; 16].into(),
@@ -195,8 +195,8 @@ fn commits_held_for_a_hand_over_continue_after_a_timeout() {
     says(&mut core, at(11), 2, asks(21, 2, commit));
     let mut seq_at = |ms| {
         core.cx.now = at(ms);
-        core.role.as_master_mut().unwrap().poll_held_commits_and_turns(&mut core.cx);
-        (core.cx.file.tip().seq, core.role.as_master_mut().unwrap().handover_hold_end_us())
+        core.role.as_open_master_mut().unwrap().poll_held_commits_and_turns(&mut core.cx);
+        (core.cx.file.tip().seq, core.role.as_open_master_mut().unwrap().waiting_clients_due_us())
     };
     let due = at(310).mono_us;
     assert_eq!(seq_at(309), (tip, Some(due)));
@@ -206,7 +206,7 @@ fn commits_held_for_a_hand_over_continue_after_a_timeout() {
 /// Delivers a message of node `from`, and checks delayed commits after it.
 fn hears(core: &mut Core, now: Now, from: u64, message: Message) -> Vec<Action> {
     let mut out = says(core, now, from, message);
-    core.role.as_master_mut().unwrap().poll_held_commits_and_turns(&mut core.cx);
+    core.role.as_open_master_mut().unwrap().poll_held_commits_and_turns(&mut core.cx);
     out.append(&mut asked_for(core));
     out
 }
@@ -217,7 +217,7 @@ fn two_sessions() -> Core {
     hears(&mut core, at(1), 2, registers(21));
     let oids = Ask::NewOids(pb::NewOids { session: 3, count: 2 });
     hears(&mut core, at(1), 2, asks(21, 1, oids));
-    core.role.as_master_mut().unwrap().add_oid_block(Oid(0), Oid(100), &mut core.cx);
+    core.role.as_open_master_mut().unwrap().add_oid_block(Oid(0), Oid(100), &mut core.cx);
     let base = core.cx.file.tip().seq;
     hears(&mut core, at(1), 2, stores(2, 3, &[0, 1], base));
     core.cx.file.set_committed(base.next());
@@ -312,15 +312,12 @@ fn an_unused_turn_expires() {
     hears(&mut core, at(3), 2, stores(4, 4, &[1], base));
     hears(&mut core, at(4), 2, turn(5, 5, None));
     assert_eq!(
-        (
-            core.cx.file.tip().seq,
-            core.role.as_master_mut().unwrap().turn_queue.next_change_due_us()
-        ),
+        (core.cx.file.tip().seq, core.role.as_open_master_mut().unwrap().held.next_turn_end_us()),
         (base, Some(at(32).mono_us))
     );
     let mut tick = |ms| {
         core.cx.now = at(ms);
-        core.role.as_master_mut().unwrap().poll_held_commits_and_turns(&mut core.cx);
+        core.role.as_open_master_mut().unwrap().poll_held_commits_and_turns(&mut core.cx);
         (answers(asked_for(&mut core)), core.cx.file.tip().seq)
     };
     assert_eq!(tick(31), (vec![], base));
@@ -339,10 +336,10 @@ fn a_turn_lasts_as_long_as_requested_up_to_a_limit() {
         for ms in [3, 303, 603] {
             hears(&mut core, at(ms), 2, stores(4, 4, &[1], base));
         }
-        assert_eq!(core.role.as_master_mut().unwrap().held_commits.len(), 1);
+        assert_eq!(core.role.as_open_master_mut().unwrap().held.count(), 1);
         let mut tip_at = |ms| {
             core.cx.now = at(ms);
-            core.role.as_master_mut().unwrap().poll_held_commits_and_turns(&mut core.cx);
+            core.role.as_open_master_mut().unwrap().poll_held_commits_and_turns(&mut core.cx);
             core.cx.file.tip().seq
         };
         assert_eq!([tip_at(1 + lasts_ms), tip_at(2 + lasts_ms)], [base, base.next()]);
@@ -385,11 +382,11 @@ fn a_commit_with_a_turn_that_was_delayed_for_another_reason_goes_first() {
     let base = core.cx.file.tip().seq;
     hears(&mut core, at(2), 2, long_turn(3, 3, Some(1), 5000));
     hears(&mut core, at(3), 2, stores(4, 4, &[1], base));
-    core.role.as_master_mut().unwrap().hold_commits_for_handover(NodeId(2), &mut core.cx);
+    core.role.as_open_master_mut().unwrap().hold_commits_for_handover(NodeId(2), &mut core.cx);
     hears(&mut core, at(4), 2, stores(5, 3, &[1], base));
     assert_eq!(core.cx.file.tip().seq, base);
-    core.role.as_master_mut().unwrap().end_handover_hold();
-    core.role.as_master_mut().unwrap().poll_held_commits_and_turns(&mut core.cx);
+    core.role.as_open_master_mut().unwrap().end_handover_hold();
+    core.role.as_open_master_mut().unwrap().poll_held_commits_and_turns(&mut core.cx);
     let [(4, Answer::Conflict(_))] = answers(asked_for(&mut core))[..] else { panic!() };
     assert_eq!(core.cx.file.tip().seq, base.next());
 }
@@ -407,7 +404,7 @@ fn delayed_commits_of_an_ended_process_are_dropped() {
     let over = asks(31, 2, Ask::Release(pb::Release { session: 1 }));
     hears(&mut core, at(5), 3, over);
     assert_eq!(
-        (core.cx.file.tip().seq, core.role.as_master_mut().unwrap().held_commits.len()),
+        (core.cx.file.tip().seq, core.role.as_open_master_mut().unwrap().held.count()),
         (base, 0)
     );
     // Its turn ends, too.
@@ -523,7 +520,7 @@ fn a_clients_pack_is_proposed_again_if_the_proposal_was_lost() {
         let out = says(&mut core, at(ms), 2, asks(21, ms, Ask::Pack(pb::Pack {})));
         assert_eq!(answered(&out), [(21, ms)]);
         assert_eq!(
-            core.role.as_master_mut().unwrap().pack_proposal_timer,
+            core.role.as_open_master_mut().unwrap().pack_proposal_timer,
             RetryTimer::since(at(proposed_ms))
         );
     }
@@ -603,7 +600,7 @@ fn a_large_commit_is_built_in_steps_and_others_wait_for_it() {
     }
     assert!(most.hashed_bytes <= piece + 1000 && most.copied_bytes <= piece + 1000, "{most:?}");
     // The other commit is checked after the large one, which has changed an object that its client may have read.
-    core.role.as_master_mut().unwrap().poll_held_commits_and_turns(&mut core.cx);
+    core.role.as_open_master_mut().unwrap().poll_held_commits_and_turns(&mut core.cx);
     out.append(&mut asked_for(&mut core));
     let [(6, Answer::Conflict(_))] = answers(out)[..] else { panic!() };
     assert_eq!(core.cx.file.tip().seq, base.seq.next());
@@ -628,7 +625,7 @@ fn no_turn_begins_while_a_large_commit_is_built() {
     assert_eq!(answers(hears(&mut core, at(2), 2, over)), [(7, Answer::Done(true))]);
     let mut out = Vec::new();
     (0..5).for_each(|_| core.step(at(2), Input::Tick, &mut out));
-    core.role.as_master_mut().unwrap().poll_held_commits_and_turns(&mut core.cx);
+    core.role.as_open_master_mut().unwrap().poll_held_commits_and_turns(&mut core.cx);
     out.append(&mut asked_for(&mut core));
     assert_eq!(core.cx.file.tip().seq, base.next());
     assert_eq!(answers(out), [(6, Answer::ReservedSeq(base.next().0))]);
@@ -644,7 +641,10 @@ fn a_large_commit_of_an_ended_process_is_not_stored() {
     hears(&mut core, at(2), 2, registers(22));
     (0..5).for_each(|_| core.step(at(2), Input::Tick, &mut Vec::new()));
     assert_eq!(
-        (core.cx.file.tip().seq, core.role.as_master_mut().unwrap().is_building_large_commit()),
+        (
+            core.cx.file.tip().seq,
+            core.role.as_open_master_mut().unwrap().is_building_large_commit()
+        ),
         (base, false)
     );
 }
@@ -656,19 +656,17 @@ fn a_late_registration_of_an_ended_process_is_ignored() {
     let beat = |boot| {
         Message::Beat(Box::new(packmaster_proto::control::Beat { boot, ..Default::default() }))
     };
+    let is_served = |core: &mut Core, boot| {
+        let request = asks(boot, 1, Ask::Release(pb::Release { session: 1 }));
+        answered(&says(core, core.cx.now, 2, request)) == [(boot, 1)]
+    };
     says(&mut core, at(1), 2, beat(22));
     says(&mut core, at(2), 2, registers(22));
     says(&mut core, at(3), 2, registers(21));
-    assert_eq!(
-        core.role.as_master_mut().unwrap().registered[&SessionHost::Node(NodeId(2))].boot.0,
-        22
-    );
+    assert!(is_served(&mut core, 22) && !is_served(&mut core, 21));
     says(&mut core, at(4), 2, beat(23));
     says(&mut core, at(5), 2, registers(23));
-    assert_eq!(
-        core.role.as_master_mut().unwrap().registered[&SessionHost::Node(NodeId(2))].boot.0,
-        23
-    );
+    assert!(is_served(&mut core, 23) && !is_served(&mut core, 22));
 }
 
 /// The master remembers only a limited number of refused commits, so a late copy could otherwise be stored after its

@@ -62,7 +62,7 @@ impl Role {
     pub fn on_cut_back_done(&mut self, cx: &mut Context) {
         cx.file.finish_cut_back();
         if let Some(master) = self.as_master_mut() {
-            master.bytes_fetched_to_open.reset_position();
+            master.on_file_cut_back();
         }
         self.send_hello_to_master(cx);
         self.report_position_if_fenced(cx);

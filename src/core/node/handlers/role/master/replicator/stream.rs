@@ -6,9 +6,9 @@ use bytes::Bytes;
 use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::replication as pb;
 
-use crate::node::handlers::role::master::Master;
+use super::Replicator;
 use crate::node::state::{Context, local_file};
-use crate::replication::follower::{AppendPayload, NextAppend};
+use crate::replication::follower::{AppendPayload, FollowerProgress, NextAppend};
 use crate::replication::wire;
 use crate::shelf::{self, ShelfError};
 use crate::types::{NodeId, Tip};
@@ -16,8 +16,29 @@ use crate::types::{NodeId, Tip};
 /// Bytes of transactions that are sent to one slave in one step. Its acknowledgements cause the next steps.
 const SLAVE_BYTES_PER_STEP: u64 = 4 << 20;
 
-impl Master {
-    pub(super) fn send_appends_to_slaves(&mut self, cx: &mut Context) {
+impl Replicator {
+    pub fn on_peer_up(&mut self, peer: NodeId, cx: &Context) {
+        if let Some(follower) = self.followers.get_mut(&peer) {
+            follower.on_reconnected(cx.now);
+        }
+    }
+
+    /// When the master must next send something to a slave, in microseconds of the monotonic clock.
+    pub fn next_send_to_slaves_us(&self, cx: &Context) -> Option<u64> {
+        let due =
+            self.followers.values().filter_map(|follower| follower.next_send_due_us()).min()?;
+        // Data that must be repaired or fetched before it can be sent is tried again after 20 ms, not at once.
+        let waits = local_file::first_suspect_offset(cx).is_some()
+            || self.catch_up_prefetcher.has_pending_prefetch();
+        let soonest = if waits { cx.now.mono_us + 20_000 } else { 0 };
+        Some(due.max(soonest))
+    }
+
+    pub fn transferred_bytes(&self) -> u64 {
+        self.followers.values().map(FollowerProgress::transferred_bytes).sum()
+    }
+
+    pub fn send_appends_to_slaves(&mut self, cx: &mut Context) {
         let slaves: Vec<NodeId> = self.followers.keys().copied().collect();
         for id in slaves {
             let mut sent_bytes = 0;
@@ -36,7 +57,7 @@ impl Master {
         let shelf = cx.file.shelf();
         // A slave sends its clients' commits again when it has applied the epoch start.
         let awaited = cx.peers.awaited_seq_by_node().get(&id).copied();
-        let awaited = awaited.max(self.start_seq).unwrap_or_default();
+        let awaited = awaited.unwrap_or_default().max(self.start_seq);
         let end_of = |seq| shelf.end_of(seq);
         let follower = self.followers.get_mut(&id)?;
         follower.plan_next_append(cx.file.tip(), cx.file.committed(), awaited, end_of, cx.now)

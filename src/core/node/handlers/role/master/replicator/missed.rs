@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use crate::node::handlers::role::master::Master;
+use super::Replicator;
 use crate::node::state::{Action, Context};
 use crate::types::{ConnId, NodeId};
 
@@ -59,7 +59,7 @@ pub fn is_prefetch_for_slave(read: ConnId) -> bool {
     read.0 >= SLAVE_READ_ID_BASE
 }
 
-impl Master {
+impl Replicator {
     pub fn on_prefetched(&mut self, read: ConnId) {
         let slave = NodeId(read.0 - SLAVE_READ_ID_BASE);
         if let Some(read) = self.catch_up_prefetcher.0.get_mut(&slave) {

@@ -1,0 +1,248 @@
+//! The way of a commit through the open master: it is held, checked, and then appended or refused.
+//!
+//! A commit may wait for a turn (`held`), for a handover (`handover`), for disk space (`full_disks`), or while a large
+//! one is built (`large_commits`). Whatever it has waited for, it reaches the file only through `check_and_append`, in
+//! the same step as its last check.
+
+use std::sync::Arc;
+
+use super::OpenMaster;
+use super::acknowledged::ack_limit_for_requester;
+use super::asker::{RequestKey, send_answer};
+use super::full_disks::WithoutSpace;
+use super::large_commits::{LargeCommit, needs_several_steps};
+use crate::durus::{CommitRequest, CommitVerdict, ForwardedCommit, MasterAnswer};
+use crate::milestones::{self, Milestone};
+use crate::node::state::{Context, HandlerResult};
+use crate::shelf::{TransactionKind, TxBuilder};
+use crate::types::{CommitId, Epoch, Seq};
+
+impl OpenMaster {
+    /// Checks a commit and appends it, unless it must wait. If it was refused before, the answer is repeated.
+    pub(super) fn on_commit(
+        &mut self,
+        asker: RequestKey,
+        commit: Arc<ForwardedCommit>,
+        cx: &mut Context,
+    ) -> HandlerResult {
+        if self.answers.repeat_earlier_refusal(&asker, cx) {
+            return Ok(());
+        }
+        milestones::record_milestone(Milestone::Arrived(commit.commit_id));
+        match self.hold_or_return_commit(asker, commit, cx) {
+            Some(commit) => self.check_and_append(asker, commit, None, WithoutSpace::Wait, cx),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks a commit, and appends it or answers it. `builder` is its transaction if it was built before
+    /// (`large_commits`).
+    pub(super) fn check_and_append(
+        &mut self,
+        asker: RequestKey,
+        commit: Arc<ForwardedCommit>,
+        builder: Option<TxBuilder>,
+        without_space: WithoutSpace,
+        cx: &mut Context,
+    ) -> HandlerResult {
+        let session = asker.session_key(commit.session);
+        self.oids.pool_mut().claim_from_proxy_block(session, &commit.claimed);
+        let known_uncommitted_seq = match commit.uncommitted_tip_seen {
+            Some((epoch, seq)) => verify_uncommitted_position(epoch, seq, cx)?,
+            None => None,
+        };
+        let request = CommitRequest {
+            commit_id: commit.commit_id,
+            session,
+            client_synced_seq: commit.client_synced_seq,
+            known_uncommitted_seq,
+            records: &commit.records,
+            read_set: commit.read_set.as_ref(),
+        };
+        let verdict = self.decide_commit(&asker, &request, &commit, cx)?;
+        if verdict != CommitVerdict::SendTouched {
+            self.held.end_turn(&asker, commit.session);
+        }
+        let answer = match verdict {
+            CommitVerdict::Accept if !self.commit_space.voters_have_space_for(&commit, cx) => {
+                if without_space == WithoutSpace::Wait {
+                    self.commit_space.hold_commit_for_space(asker, commit, cx);
+                    return Ok(());
+                }
+                self.commit_space.refuse_commit_for_space(&commit, cx);
+                MasterAnswer::NoSpace
+            }
+            CommitVerdict::Accept if builder.is_none() && needs_several_steps(&commit, cx) => {
+                assert!(self.large_commit.is_none(), "other commits are held meanwhile");
+                self.large_commit = Some(LargeCommit::new(asker, commit, cx));
+                return Ok(());
+            }
+            CommitVerdict::Accept => {
+                self.append_commit(asker, &request, builder, cx);
+                return Ok(());
+            }
+            CommitVerdict::InFlight(seq) => {
+                self.answers.await_transaction(seq, asker);
+                return Ok(());
+            }
+            CommitVerdict::AlreadyCommitted(seq) => MasterAnswer::Committed(seq),
+            CommitVerdict::SendTouched => MasterAnswer::SendTouched,
+            CommitVerdict::Conflict { why, dead, changed_by } => {
+                slog::debug!(cx.log, "conflict"; "trace" => %commit.commit_id,
+                    "node" => asker.reply_node.0, "why" => &why);
+                MasterAnswer::Conflict { why, packed_away_oids: dead, conflicting_seq: changed_by }
+            }
+            CommitVerdict::NoSpace => MasterAnswer::NoSpace,
+            CommitVerdict::Refused(why) => MasterAnswer::Refused(why),
+        };
+        self.answers.answer_commit(asker, answer, cx);
+        Ok(())
+    }
+
+    fn decide_commit(
+        &mut self,
+        asker: &RequestKey,
+        request: &CommitRequest<'_>,
+        commit: &ForwardedCommit,
+        cx: &mut Context,
+    ) -> HandlerResult<CommitVerdict> {
+        let acknowledged = ack_limit_for_requester(asker, cx);
+        // A master serves before Raft has recorded its `Opened`. While `opened_seq` is 0, its epoch start is used.
+        let restored =
+            cx.control.last_restore().map_or(Seq(0), |restore| match restore.opened_seq {
+                0 => self.replicator.start_seq(),
+                seq => Seq(seq),
+            });
+        if mutant!(RefusedBeforeLookup) && !self.commit_space.voters_have_space_for(commit, cx) {
+            return Ok(CommitVerdict::Accept);
+        }
+        let verdict = cx.file.check_commit(request, acknowledged, restored, self.oids.pool())?;
+        if verdict == CommitVerdict::Accept
+            && self.registered.overwrites_revived_object(asker, commit)
+        {
+            let why = "it uses an oid that a restore has given back to its former object";
+            return Ok(CommitVerdict::Refused(why.into()));
+        }
+        Ok(verdict)
+    }
+
+    fn append_commit(
+        &mut self,
+        asker: RequestKey,
+        request: &CommitRequest<'_>,
+        builder: Option<TxBuilder>,
+        cx: &mut Context,
+    ) {
+        self.answers.await_next_transaction(asker, cx);
+        self.oids.pool_mut().mark_stored(request.records.iter().map(|(oid, _)| *oid));
+        let CommitRequest { commit_id, records, .. } = *request;
+        self.replicator.append_own(TransactionKind::Commit, commit_id, records, builder, cx);
+    }
+
+    /// A node asks for the outcome of a commit, giving only its id. The commit may or may not have arrived.
+    pub(super) fn on_outcome_query(
+        &mut self,
+        asker: RequestKey,
+        id: CommitId,
+        copy: u32,
+        cx: &mut Context,
+    ) {
+        if self.answers.repeat_earlier_refusal(&asker, cx) {
+            return;
+        }
+        let acknowledged = ack_limit_for_requester(&asker, cx);
+        match cx.file.commit_checker().seq_of_commit(id) {
+            Some(seq) if seq <= acknowledged || mutant!(AgainIsTold) => {
+                send_answer(asker, MasterAnswer::Committed(seq), cx);
+            }
+            Some(seq) => self.answers.await_transaction(seq, asker),
+            None if self.is_commit_held(&asker) => self.held.answer_still_held(asker, cx),
+            // The commit did not arrive, or was in conflict. The master decides when it has the whole commit again.
+            None => send_answer(asker, MasterAnswer::SendRecords { copy }, cx),
+        }
+    }
+
+    // ---- commits that wait ----
+
+    /// Whether no commit may be appended now, whatever objects it changes.
+    pub(super) fn are_commits_paused(&self, cx: &Context) -> bool {
+        self.handover.target(cx).is_some() || self.is_building_large_commit()
+    }
+
+    fn hold_or_return_commit(
+        &mut self,
+        asker: RequestKey,
+        commit: Arc<ForwardedCommit>,
+        cx: &Context,
+    ) -> Option<Arc<ForwardedCommit>> {
+        if self.are_commits_paused(cx) {
+            self.held.hold_during_pause(asker, commit);
+            return None;
+        }
+        self.held.hold_for_turn_or_return(asker, commit, cx)
+    }
+
+    /// Whether the commit of this request is delayed, or is being built.
+    pub(super) fn is_commit_held(&self, asker: &RequestKey) -> bool {
+        self.held.contains(asker)
+            || self.commit_space.is_waiting(asker)
+            || self.large_commit.as_ref().is_some_and(|large| large.asker() == *asker)
+    }
+
+    /// Checks the delayed commits. Then grants the next turns, whose clients are told of all these commits.
+    pub(super) fn poll_held_commits_and_turns(&mut self, cx: &mut Context) {
+        self.handover.report_catch_up(&self.replicator, cx);
+        // A delayed commit may be large, and is being built then. If a turn began meanwhile, that commit would be
+        // delayed again, and built again after that.
+        while !self.are_commits_paused(cx) {
+            if let Some(released) = self.held.take_if_released(&self.registered, cx.now) {
+                for (asker, commit) in released {
+                    if let Err(why) = self.on_commit(asker, commit, cx) {
+                        slog::warn!(cx.log, "can't check a delayed commit"; "why" => why.reason());
+                    }
+                }
+            } else if !self.held.grant_next_turn(cx) {
+                break;
+            }
+        }
+        self.held.report_turn_waits(cx);
+    }
+
+    pub fn is_building_large_commit(&self) -> bool {
+        self.large_commit.is_some()
+    }
+
+    /// Builds the next piece. After the last one the commit is appended.
+    pub fn continue_large_commit(&mut self, cx: &mut Context) {
+        let Some(built) = self.large_commit.take_if(|large| large.build_next_piece(cx)) else {
+            return;
+        };
+        let asker = built.asker();
+        // The next process of the node may have given the same oids to other sessions.
+        if !self.registered.has_sender(&asker) {
+            return;
+        }
+        let (commit, builder) = built.into_parts();
+        let Some(commit) = self.hold_or_return_commit(asker, commit, cx) else { return };
+        let done = self.check_and_append(asker, commit, Some(builder), WithoutSpace::Wait, cx);
+        if let Err(why) = done {
+            slog::warn!(cx.log, "can't check a large commit"; "why" => why.reason());
+        }
+    }
+}
+
+/// Checks a position that a client was told of before it was committed: transaction `seq` of `epoch` in its node's
+/// file. Returns `seq` if this node's file has that transaction, and therefore all before it. No two transactions have
+/// the same epoch and seq.
+pub(super) fn verify_uncommitted_position(
+    epoch: Epoch,
+    seq: Seq,
+    cx: &Context,
+) -> HandlerResult<Option<Seq>> {
+    if seq == Seq(0) || seq > cx.file.tip().seq {
+        return Ok(None);
+    }
+    let ours = cx.file.shelf().tip_at(seq)?;
+    let known = ours.is_some_and(|ours| ours.epoch == epoch);
+    Ok((known || mutant!(AheadBelieved)).then_some(seq))
+}
