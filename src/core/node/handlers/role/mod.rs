@@ -1,4 +1,19 @@
 //! The role of this node for the data: master, slave or neither.
+//!
+//! A committed transaction is never lost, because a majority has it, and every later election hears from one node of
+//! that majority after the node has stopped acknowledging. To check that, read these files in this order:
+//!
+//! 1. **Promise.** `promise.rs`: a node ends its role, stores its promise, and only then reports its position.
+//! 2. **Election.** `failover/election.rs`: the Raft leader chooses a master, and the greatest reported position
+//!    becomes its floor. Each node then takes its role (`take_role_after_election`, below).
+//! 3. **Append.** `master/replicator.rs`: the master appends, and decides which answers are acknowledgements.
+//!    `slave.rs`: a slave verifies, writes and acknowledges. `slave/cut_back.rs`: it removes what the master lacks.
+//! 4. **Commit.** `master.rs`: the master reaches its floor, starts its epoch, commits what a majority has
+//!    (`replication/quorum.rs`), and only then opens.
+//!
+//! `slave/recovery.rs` keeps the argument true for a node that has lost data, and `master/voters.rs` when the voters
+//! change. `open.rs` and its folder serve clients, and `confirm.rs` keeps a replaced master from answering their syncs.
+//! Neither moves the committed position.
 
 pub mod confirm;
 mod heartbeat;
