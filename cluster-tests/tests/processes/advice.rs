@@ -255,15 +255,15 @@ fn proof(advice: &Advice) -> Result<&'static str, &'static str> {
         Advice::FollowPack | Advice::ListGenerations => Ok("advice_shows_packs_and_kept_files"),
         Advice::PromoteBetter { .. } => Ok("advice_promotes_the_preferred_node"),
         Advice::ReplaceDisk { .. } => {
-            Ok("members/mod.rs, a_new_disk_takes_the_place_of_a_lost_one")
+            Ok("processes/members.rs, a_new_disk_takes_the_place_of_a_lost_one")
         }
-        Advice::SetAddress { .. } => Ok("members/mod.rs, a_node_moves_while_clients_commit"),
+        Advice::SetAddress { .. } => Ok("processes/members.rs, a_node_moves_while_clients_commit"),
         Advice::AcceptLoss { .. } => {
             Ok("members/witness.rs, what_was_given_up_is_kept_if_its_disk_returns")
         }
         Advice::Rescue { .. } => Ok("members/ways_back.rs, a_majority_is_lost"),
         Advice::AddMember { .. } => {
-            Ok("members/mod.rs, three_nodes_become_five_and_three_others_stay")
+            Ok("processes/members.rs, three_nodes_become_five_and_three_others_stay")
         }
         Advice::PutDirectoryBack { .. } | Advice::Watch { .. } => Ok("advice_restores_lost_files"),
         Advice::LookAtDisk { .. } | Advice::FreeSpaceToStart { .. } => {

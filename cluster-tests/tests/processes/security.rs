@@ -219,7 +219,7 @@ fn roles(cluster: &mut Cluster, certs: &Certificates) {
 
 /// The commands of deploy/guides/security.md for other authorities, and another administrator.
 fn with_openssl(dir: &Path) {
-    let guide = include_str!("../../../../deploy/guides/security.md");
+    let guide = include_str!("../../../deploy/guides/security.md");
     let script = guide.split("```sh\n").nth(1).and_then(|rest| rest.split("```").next());
     let script = script.expect("the guide has a script").replace("shop", "test");
     let script = script + "certify bob spiffe://test/viewer/bob clientAuth\n";
