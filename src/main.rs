@@ -150,4 +150,4 @@ fn run_subcommand(command: Command) -> ExitCode {
 }
 
 #[cfg(test)]
-mod advice_tests;
+mod tests;

@@ -51,23 +51,9 @@ mod unused_ranges;
 pub mod wire;
 
 #[cfg(test)]
-mod close_tests;
-#[cfg(test)]
-mod commit_tests;
-#[cfg(test)]
-mod delayed_syncs_tests;
-#[cfg(test)]
-mod pace_tests;
-#[cfg(test)]
-mod read_ahead_tests;
-#[cfg(test)]
-mod referenced_tests;
-#[cfg(test)]
-mod session_tests;
-#[cfg(test)]
-mod snapshots_tests;
-#[cfg(test)]
 mod testing;
+#[cfg(test)]
+mod tests;
 
 pub use close::CloseReason;
 pub(crate) use commit::{CommitChecker, CommitContext, CommitRequest, CommitVerdict, FinalRefusal};

@@ -480,4 +480,4 @@ impl Proxy {
 }
 
 #[cfg(test)]
-mod stop_tests;
+mod tests;

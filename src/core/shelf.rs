@@ -190,8 +190,6 @@ fn advise_adopt(option: &str, name: &str) -> NextStep {
     run(format!("packmaster shelf adopt {option}{}", quoted(name)), "To fix that")
 }
 
-#[cfg(test)]
-mod format_tests;
-#[cfg(test)]
-mod rot_tests;
 pub mod testing;
+#[cfg(test)]
+mod tests;

@@ -37,10 +37,6 @@ pub mod words;
 mod writer;
 
 #[cfg(test)]
-mod health_tests;
-#[cfg(test)]
-mod property_tests;
-#[cfg(test)]
 mod testing;
 #[cfg(test)]
 mod tests;

@@ -12,4 +12,4 @@ mod write_behind;
 pub use hash_behind::HashBehind;
 
 #[cfg(test)]
-mod names_tests;
+mod tests;

@@ -1,5 +1,8 @@
 //! Single stories of writers and restores. `property_tests` mixes them at random.
 
+mod health;
+mod property;
+
 use std::sync::Arc;
 
 use bytes::Bytes;

@@ -350,6 +350,4 @@ impl StarvationTracker {
 }
 
 #[cfg(test)]
-mod competing_tests;
-#[cfg(test)]
 mod tests;

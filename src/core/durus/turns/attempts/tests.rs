@@ -1,5 +1,7 @@
 //! When a session takes turns for whole attempts, and for how long.
 
+mod competing;
+
 use roaring::RoaringTreemap;
 
 use super::{FAILURES_MAX, LARGE_COMMIT_BYTES};

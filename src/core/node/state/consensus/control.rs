@@ -506,6 +506,3 @@ pub fn check_snapshot_position(message: &RaftMessage) -> NumberCheck {
 
 #[cfg(test)]
 mod tests;
-
-#[cfg(test)]
-mod number_tests;

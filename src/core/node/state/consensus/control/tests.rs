@@ -1,3 +1,5 @@
+mod numbers;
+
 use std::sync::Arc;
 
 use packmaster_proto::control::peer_message::Kind;

@@ -3,14 +3,14 @@
 use bytes::Bytes;
 use sha1::{Digest, Sha1};
 
-use super::testing::{get, plain_file, put};
-use super::{Shelf, TransactionKind, TxMeta, adopt, build, parse};
+use crate::shelf::testing::{get, plain_file, put};
+use crate::shelf::{Shelf, TransactionKind, TxMeta, adopt, build, parse};
 use crate::storage::mem::MemDisk;
 use crate::types::{CommitId, Epoch, Oid, Seq};
 
 /// The bytes of the example. Checks the offset of each line.
 fn example() -> Vec<u8> {
-    let text = include_str!("FORMAT.md");
+    let text = include_str!("../FORMAT.md");
     let (_, example) = text.split_once("## Example").expect("FORMAT.md has an example");
     let mut bytes = Vec::new();
     for line in example.lines().filter(|line| line.starts_with("    ")) {
@@ -57,7 +57,7 @@ fn the_code_writes_the_bytes_of_the_example() {
     let time = 1_700_000_000_000_000;
     push(TransactionKind::EpochStart, 1, time, CommitId::NONE, &[]);
     let id = CommitId(std::array::from_fn(|at| at as u8 + 1));
-    let record = super::testing::record(2, b"two", &[0]);
+    let record = crate::shelf::testing::record(2, b"two", &[0]);
     push(TransactionKind::Commit, 2, time + 5, id, &[(Oid(2), record)]);
     assert_eq!(bytes, example());
 }

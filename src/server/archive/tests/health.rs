@@ -14,13 +14,13 @@ use packmaster_core::storage::Disk;
 use packmaster_core::storage::mem::MemDisk;
 use packmaster_proto::control::ArchiveReport;
 
-use super::encoding::{ArchiveEncryptionKeys, parse_secret_key};
-use super::health::ArchiveHealthTracker;
-use super::names::Piece;
-use super::reader::RestorePoint;
-use super::store::Store;
-use super::testing::{Database, Flavor, MemStore, value_in};
-use super::writer::{ArchiveUpdateRequest, UpToDateAt, WriteError, WriteOutcome, Writer};
+use crate::archive::encoding::{ArchiveEncryptionKeys, parse_secret_key};
+use crate::archive::health::ArchiveHealthTracker;
+use crate::archive::names::Piece;
+use crate::archive::reader::RestorePoint;
+use crate::archive::store::Store;
+use crate::archive::testing::{Database, Flavor, MemStore, value_in};
+use crate::archive::writer::{ArchiveUpdateRequest, UpToDateAt, WriteError, WriteOutcome, Writer};
 
 const DAY_US: u64 = 86_400_000_000;
 

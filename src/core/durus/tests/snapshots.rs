@@ -1,7 +1,7 @@
 //! Loads of changed objects with snapshot reads.
 
-use super::testing::*;
-use super::*;
+use crate::durus::testing::*;
+use crate::durus::*;
 use crate::types::{CommitId, Generation, Seq};
 
 const REACH_MS: u64 = 60_000;

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use roaring::RoaringTreemap;
 
-use super::*;
 use crate::durus::oids::FileOidBounds;
+use crate::durus::*;
 use crate::shelf::{self, ShelfError};
 use crate::types::{BootId, CommitId, ConnId, Epoch, Generation, NodeId, Now, Oid, Seq};
 

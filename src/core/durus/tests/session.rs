@@ -2,8 +2,8 @@
 
 use roaring::RoaringTreemap;
 
-use super::testing::*;
-use super::*;
+use crate::durus::testing::*;
+use crate::durus::*;
 use crate::types::{ConnId, Epoch, Generation, Oid, Seq};
 
 #[test]

@@ -1,7 +1,7 @@
 //! How connections end: the reasons, and that other sessions are not affected.
 
-use super::testing::*;
-use super::*;
+use crate::durus::testing::*;
+use crate::durus::*;
 use crate::types::{ConnId, Oid};
 
 #[test]

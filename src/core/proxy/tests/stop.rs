@@ -1,4 +1,4 @@
-use super::*;
+use crate::proxy::*;
 use crate::types::LinkId;
 
 /// Stops an enrolled proxy whose only node is silent. Returns after how many seconds the proxy exits.

@@ -1,7 +1,7 @@
 //! When the sync of a session waits for the commits or the syncs of other sessions.
 
-use super::testing::*;
 use crate::delays::COMMIT_TURN_WAIT_MS;
+use crate::durus::testing::*;
 use crate::types::{CommitId, ConnId};
 
 /// A and B have the objects 1 and 2 in their caches.

@@ -10,12 +10,12 @@ use fastrand::Rng;
 use packmaster_core::shelf::Moment;
 use packmaster_core::types::Seq;
 
-use super::inspect::inspect;
-use super::names::{HEAD_OBJECT, NEXT};
-use super::reader::{RestoreError, RestorePoint};
-use super::store::Store;
-use super::testing::{Database, Event, Flavor, MemStore, Standby, value_in};
-use super::writer::{WriteError, WriteOutcome};
+use crate::archive::inspect::inspect;
+use crate::archive::names::{HEAD_OBJECT, NEXT};
+use crate::archive::reader::{RestoreError, RestorePoint};
+use crate::archive::store::Store;
+use crate::archive::testing::{Database, Event, Flavor, MemStore, Standby, value_in};
+use crate::archive::writer::{WriteError, WriteOutcome};
 
 const STEPS: usize = 40;
 

@@ -1,7 +1,7 @@
 //! A client is told of objects that it may use without a load, wherever a session leaves out what it has not loaded.
 
-use super::testing::*;
-use super::*;
+use crate::durus::testing::*;
+use crate::durus::*;
 use crate::types::{BootId, ConnId, Generation, Oid, Seq};
 
 /// Client A has loaded object 1, which refers to object 2. Client B has loaded nothing.

@@ -1,8 +1,8 @@
 //! Bulk loads that end with a limit marker.
 
-use super::read_ahead::LIMIT_MARKER_OID;
-use super::testing::*;
-use super::*;
+use crate::durus::read_ahead::LIMIT_MARKER_OID;
+use crate::durus::testing::*;
+use crate::durus::*;
 use crate::types::{Oid, Seq};
 
 /// The length of each record of the test node.

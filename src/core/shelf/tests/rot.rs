@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use super::testing::{Objects, commit, get, plain_file, plain_transaction, put, record};
-use super::{Shelf, ShelfError, ShelfLoader, adopt};
+use crate::shelf::testing::{Objects, commit, get, plain_file, plain_transaction, put, record};
+use crate::shelf::{Shelf, ShelfError, ShelfLoader, adopt};
 use crate::storage::checked::CheckedDisk;
 use crate::storage::mem::MemDisk;
 use crate::storage::{CHECK_BLOCK, Disk, DiskError, DiskFile};

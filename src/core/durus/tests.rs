@@ -1,0 +1,10 @@
+//! Tests of sessions and commits together, on the node of `testing`.
+
+mod close;
+mod commit;
+mod delayed_syncs;
+mod pace;
+mod read_ahead;
+mod referenced;
+mod session;
+mod snapshots;

@@ -1,0 +1,4 @@
+//! Tests that concern the whole file.
+
+mod format;
+mod rot;

@@ -1,0 +1,3 @@
+//! Tests of the real disk below its layers.
+
+mod names;
