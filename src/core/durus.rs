@@ -23,31 +23,15 @@
 //! that could differ between runs.
 
 pub(crate) mod activity;
-mod answers;
-mod close;
-mod commands;
+mod caches;
 mod commit;
-mod delayed_syncs;
 mod first_root;
-mod invalidating;
-mod invalidations;
 mod limits;
-mod loads;
-mod no_space;
-mod node;
 mod oids;
-pub(crate) mod read_ahead;
+pub(crate) mod reads;
 mod requests;
-mod saved;
-mod saved_waits;
-mod session;
 mod sessions;
-mod snapshots;
-mod stateless;
-mod still_cached;
 mod turns;
-mod unused;
-mod unused_ranges;
 pub mod wire;
 
 #[cfg(test)]
@@ -55,26 +39,26 @@ mod testing;
 #[cfg(test)]
 mod tests;
 
-pub use close::CloseReason;
+pub use caches::invalidating::INVALIDATIONS_AT_ONCE;
+pub(crate) use caches::still_cached::RemovedOidsStillCached;
 pub(crate) use commit::{CommitChecker, CommitContext, CommitRequest, CommitVerdict, FinalRefusal};
 pub(crate) use first_root::RootCreationArbiter;
-pub use invalidating::INVALIDATIONS_AT_ONCE;
 pub use limits::{
     COMMAND_MAX, LimitUnit, Limits, ListenerPolicy, TRANSACTION_BYTES_MOST, WAIT_MAX,
 };
-pub(crate) use node::{CommittedStateView, ReadError, SessionAction, UncommittedTail};
 pub use oids::BLOCK_OIDS_MAX;
 pub(crate) use oids::{
     BLOCK_SESSION_ID, FileOidBounds, OidAllocationOutcome, OidOwnership, OidPool, SessionHost,
     SessionKey,
 };
+pub use reads::snapshots::LostSnapshots;
 pub(crate) use requests::{ForwardedCommit, MasterAnswer, RequestToMaster, TurnGrant};
-pub(crate) use saved::{SavedReferences, SavedSessions, SavedThreads};
-pub(crate) use saved_waits::SavedWaitingCommands;
-pub(crate) use session::OIDS_PER_WORK_SHARE;
 pub(crate) use sessions::Sessions;
-pub use snapshots::LostSnapshots;
-pub(crate) use still_cached::RemovedOidsStillCached;
+pub use sessions::close::CloseReason;
+pub(crate) use sessions::node::{CommittedStateView, ReadError, SessionAction, UncommittedTail};
+pub(crate) use sessions::saved::{SavedReferences, SavedSessions, SavedThreads};
+pub(crate) use sessions::saved_waits::SavedWaitingCommands;
+pub(crate) use sessions::session::OIDS_PER_WORK_SHARE;
 pub use turns::LARGE_COMMIT_BYTES;
 pub(crate) use turns::{
     ClientThread, QueuedTurn, TurnKind, TurnQueue, TurnRequest, TurnScope, TurnStatus, TurnWait,

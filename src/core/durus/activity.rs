@@ -12,8 +12,8 @@ use packmaster_proto::proxy::{Counted, Durations, HotObject};
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
-use super::session::CommitInFlight;
 use super::sessions::Sessions;
+use super::sessions::session::CommitInFlight;
 use crate::types::{ConnId, Now, Oid};
 
 /// Greatest number of objects in one tally.

@@ -23,9 +23,9 @@ use bytes::Bytes;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
-use super::close::MalformedCommitError;
+use super::caches::stateless::has_none_as_state;
 use super::oids::{ExistsFn, OidOwnership, OidPool, SessionKey};
-use super::stateless::has_none_as_state;
+use super::sessions::close::MalformedCommitError;
 use crate::milestones::{self, ConflictCause};
 use crate::shelf::{self, ParsedTx, RecordError, ShelfError};
 use crate::types::{CommitId, Oid, Seq};

@@ -12,11 +12,11 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
-use super::node::{CommittedStateView, SessionAction};
 use super::oids::{SessionHost, SessionKey};
 use super::requests::RequestToMaster;
-use super::session::{CommandAwaitingSeq, WaitState};
 use super::sessions::Sessions;
+use super::sessions::node::{CommittedStateView, SessionAction};
+use super::sessions::session::{CommandAwaitingSeq, WaitState};
 use crate::delays::FIRST_ROOT_WAIT_MS;
 use crate::types::{BootId, ConnId, Now, Oid, Seq};
 

@@ -20,12 +20,15 @@
 //! Each mastership begins with a new pool. The pool does not know the file, and asks the caller whether an object
 //! exists. The caller may count appended transactions that are not committed yet, or not: both are correct.
 
+pub(super) mod unused;
+pub(super) mod unused_ranges;
+
 use std::collections::{BTreeMap, VecDeque};
 
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
-use super::unused_ranges::{OidHoles, UnusedOidRanges};
+use self::unused_ranges::{OidHoles, UnusedOidRanges};
 use crate::types::{BootId, NodeId, Oid};
 
 /// How many holes are tried for one oid.

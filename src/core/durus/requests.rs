@@ -6,8 +6,8 @@ use bytes::Bytes;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
-use super::node::UncommittedTail;
-use super::still_cached::RemovedOidsStillCached;
+use super::caches::still_cached::RemovedOidsStillCached;
+use super::sessions::node::UncommittedTail;
 use super::turns::{ClientThread, TurnRequest};
 use crate::types::{CommitId, Epoch, Generation, Oid, Seq};
 

@@ -34,23 +34,32 @@
 //! session knows that from the master's answer, or from the acknowledged position that the master announces. If the
 //! client leaves earlier, its session remains until the outcome is known, because its oids are not free until then.
 
+pub(super) mod answers;
+pub(super) mod close;
+pub(super) mod commands;
+pub(super) mod no_space;
+pub(super) mod node;
+pub(super) mod saved;
+pub(super) mod saved_waits;
+pub(super) mod session;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
+use self::close::CloseReason;
+use self::node::SessionAction;
+use self::session::{CommitInFlight, Session, WaitState};
 use super::activity::{ActivityCounters, RecentCommitLatency, RecentOutcomeCounts};
-use super::close::CloseReason;
-use super::delayed_syncs::DelayedSync;
-use super::invalidations::ChangeLog;
+use super::caches::invalidations::ChangeLog;
+use super::caches::still_cached::{RemovedOidCacheScan, RemovedOidsStillCached};
 use super::limits::{Limits, ListenerPolicy};
-use super::node::SessionAction;
+use super::reads::snapshots::SnapshotLosses;
 use super::requests::RequestToMaster;
-use super::session::{CommitInFlight, Session, WaitState};
-use super::snapshots::SnapshotLosses;
-use super::still_cached::{RemovedOidCacheScan, RemovedOidsStillCached};
 use super::turns::LastCollision;
+use super::turns::delayed_syncs::DelayedSync;
 use crate::delays::CONFLICT_SHOWN_MS;
 use crate::types::{BootId, CommitId, ConnId, Generation, Now, Oid, Seq};
 

@@ -24,6 +24,7 @@
 
 mod attempts;
 mod contention;
+pub(super) mod delayed_syncs;
 mod queue;
 mod retries;
 mod scope;

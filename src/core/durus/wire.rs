@@ -9,8 +9,8 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
-use super::close::{CloseReason, MalformedCommitError};
 use super::limits::Limits;
+use super::sessions::close::{CloseReason, MalformedCommitError};
 use crate::types::Oid;
 use crate::{shelf, work};
 

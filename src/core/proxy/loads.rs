@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use packmaster_proto::proxy as pb;
 
 use super::cache::LoadAnswer;
-use crate::durus::read_ahead::LIMIT_MARKER_OID;
+use crate::durus::reads::read_ahead::LIMIT_MARKER_OID;
 use crate::durus::{OIDS_PER_WORK_SHARE, Sessions, TRANSACTION_BYTES_MOST};
 use crate::node::io::{LOADED_WINDOW_BYTES, LOADS_MAX};
 use crate::types::{ConnId, Oid, Seq};

@@ -263,7 +263,7 @@ fn changes_while_a_client_is_idle_use_little_memory() {
         assert_eq!(node.sent(B), found(&record(2, b"old")));
     }
     let bytes = |node: &Node, conn| node.sessions.sessions[&conn].invalid.memory_bytes();
-    let bound = crate::durus::invalidations::IDLE_INVALID_SET_BYTES_MAX;
+    let bound = crate::durus::caches::invalidations::IDLE_INVALID_SET_BYTES_MAX;
     assert!(bytes(&node, A) <= bound && bytes(&node, B) > 3 * bound);
     // Objects that the client has, and that it does not have, changed and unchanged.
     node.send(A, &[load(2), load(1), load(3), load(100)].concat());

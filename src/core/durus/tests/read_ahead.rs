@@ -1,6 +1,6 @@
 //! Bulk loads that end with a limit marker.
 
-use crate::durus::read_ahead::LIMIT_MARKER_OID;
+use crate::durus::reads::read_ahead::LIMIT_MARKER_OID;
 use crate::durus::testing::*;
 use crate::durus::*;
 use crate::types::{Oid, Seq};

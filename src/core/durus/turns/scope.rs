@@ -4,8 +4,8 @@ use bytes::Bytes;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
+use crate::durus::caches::stateless::has_none_as_state;
 use crate::durus::oids::ExistsFn;
-use crate::durus::stateless::has_none_as_state;
 use crate::types::Oid;
 
 /// The objects that one turn concerns. The default is all objects.

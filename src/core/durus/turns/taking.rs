@@ -13,12 +13,12 @@ use super::attempts::TurnAtSync;
 use super::queue::{TurnKind, TurnRequest};
 use super::scope::TurnScope;
 use crate::delays::{COMMIT_TURN_MS_MAX, COMMIT_TURN_WAIT_MS};
-use crate::durus::close::CloseReason;
-use crate::durus::commands::ATTACHED_READ_SET_BYTES_MAX;
-use crate::durus::node::{CommittedStateView, SessionAction};
 use crate::durus::requests::{RequestToMaster, TurnGrant};
-use crate::durus::session::{CommandAwaitingSeq, Session, WaitState};
 use crate::durus::sessions::Sessions;
+use crate::durus::sessions::close::CloseReason;
+use crate::durus::sessions::commands::ATTACHED_READ_SET_BYTES_MAX;
+use crate::durus::sessions::node::{CommittedStateView, SessionAction};
+use crate::durus::sessions::session::{CommandAwaitingSeq, Session, WaitState};
 use crate::types::{ConnId, Now, Oid, Seq};
 
 /// A session waits for a commit turn as long as this many turns may last, and then commits without one.

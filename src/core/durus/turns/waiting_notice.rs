@@ -8,9 +8,9 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::durus::node::SessionAction;
-use crate::durus::session::WaitState;
 use crate::durus::sessions::Sessions;
+use crate::durus::sessions::node::SessionAction;
+use crate::durus::sessions::session::WaitState;
 use crate::types::{ConnId, Oid};
 
 /// The upper 32 bits of a marker. The lower 32 bits are the thread's number.

@@ -7,11 +7,11 @@ use bytes::Bytes;
 
 use super::close::CloseReason;
 use super::node::{CommittedStateView, SessionAction};
-use super::requests::MasterAnswer;
 use super::session::{CommandAwaitingSeq, CommitInFlight, WaitState};
-use super::sessions::{CommittedSeqWaiter, Sessions};
-use super::turns::Failure;
-use super::wire;
+use super::{CommittedSeqWaiter, Sessions};
+use crate::durus::requests::MasterAnswer;
+use crate::durus::turns::Failure;
+use crate::durus::wire;
 use crate::milestones::{self, DurusCommandKind, Milestone};
 use crate::types::{ConnId, Now, Oid, Seq};
 
@@ -177,7 +177,7 @@ impl Sessions {
         self.continue_or_close_session(conn, done, now, view, out);
     }
 
-    pub(super) fn continue_or_close_session(
+    pub(in crate::durus) fn continue_or_close_session(
         &mut self,
         conn: ConnId,
         done: Result<(), CloseReason>,

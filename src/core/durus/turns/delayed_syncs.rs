@@ -6,10 +6,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::node::SessionAction;
-use super::session::{CommandAwaitingSeq, CommitInFlight, WaitState};
-use super::sessions::{CommittedSeqWaiter, Sessions};
 use crate::delays::{COMMIT_TURN_WAIT_MS, CONTENTION_MS};
+use crate::durus::sessions::node::SessionAction;
+use crate::durus::sessions::session::{CommandAwaitingSeq, CommitInFlight, WaitState};
+use crate::durus::sessions::{CommittedSeqWaiter, Sessions};
 use crate::types::{ConnId, Now, Oid};
 
 /// A sync considers at most this many requests, and skips commits with more objects than this.
@@ -18,7 +18,7 @@ const AWAITED_COMMIT_OBJECTS_MAX: usize = 64;
 
 /// Whether a client has written and had conflicts lately.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct RecentWrites {
+pub(in crate::durus) struct RecentWrites {
     /// The client has begun a commit since its last sync.
     has_written_since_sync: bool,
     last_conflict_time: Option<Now>,
@@ -26,7 +26,7 @@ pub(super) struct RecentWrites {
 
 /// A sync that waits for the commit of another session.
 #[derive(Serialize, Deserialize)]
-pub(super) struct DelayedSync {
+pub(in crate::durus) struct DelayedSync {
     conn: ConnId,
     commit_request_id: u64,
     /// The sync begins at this time anyway, in microseconds of the monotonic clock.
@@ -102,7 +102,11 @@ impl Sessions {
         self.delayed_syncs.push(DelayedSync { conn, commit_request_id, due_us });
     }
 
-    pub(super) fn resume_delayed_syncs(&mut self, now: Now, out: &mut Vec<SessionAction>) {
+    pub(in crate::durus) fn resume_delayed_syncs(
+        &mut self,
+        now: Now,
+        out: &mut Vec<SessionAction>,
+    ) {
         for sync in std::mem::take(&mut self.delayed_syncs) {
             if now.mono_us < sync.due_us && self.undecided(sync.commit_request_id).is_some() {
                 self.delayed_syncs.push(sync);

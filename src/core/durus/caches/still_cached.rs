@@ -12,9 +12,9 @@ use std::ops::Bound;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
-use super::node::SessionAction;
-use super::requests::RequestToMaster;
-use super::sessions::Sessions;
+use crate::durus::requests::RequestToMaster;
+use crate::durus::sessions::Sessions;
+use crate::durus::sessions::node::SessionAction;
 use crate::types::{ConnId, Generation};
 
 /// Number of sessions that are surveyed in one step.
@@ -32,7 +32,7 @@ pub struct RemovedOidsStillCached {
 
 /// A pass over all sessions, in the order of their numbers.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct RemovedOidCacheScan {
+pub(in crate::durus) struct RemovedOidCacheScan {
     last_scanned_session: Option<ConnId>,
     found_oids: RoaringTreemap,
 }
@@ -45,7 +45,7 @@ impl Sessions {
     }
 
     /// Surveys the next sessions. After the last session, the result is sent to the master.
-    pub(super) fn continue_removed_oid_scan(&mut self, out: &mut Vec<SessionAction>) {
+    pub(in crate::durus) fn continue_removed_oid_scan(&mut self, out: &mut Vec<SessionAction>) {
         let Some(mut survey) = self.survey.take() else { return };
         let generation = self.change_log.generation();
         if self.generation_known_to_clients() >= generation {

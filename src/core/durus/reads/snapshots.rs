@@ -10,13 +10,13 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::session::Session;
-use super::sessions::Sessions;
+use crate::durus::sessions::Sessions;
+use crate::durus::sessions::session::Session;
 use crate::types::{ConnId, Now, Seq};
 
 /// The state that a client's cache belongs to.
 #[derive(Clone, Copy, Serialize, Deserialize)]
-pub(super) struct Snapshot {
+pub(in crate::durus) struct Snapshot {
     pub seq: Seq,
     pub taken_at: Now,
 }
@@ -50,7 +50,7 @@ impl LostSnapshots {
 }
 
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct SnapshotLosses {
+pub(in crate::durus) struct SnapshotLosses {
     counts: LostSnapshots,
     node_changed_at: Now,
 }

@@ -5,12 +5,12 @@ use std::collections::VecDeque;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
-use super::oids::FileOidBounds;
+use super::FileOidBounds;
 use crate::types::Oid;
 
 /// Holes in the order in which stock Durus gives them out: descending, but the greatest one last.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct OidHoles {
+pub(in crate::durus) struct OidHoles {
     remaining_holes: RoaringTreemap,
     greatest_hole: Option<u64>,
 }
@@ -40,7 +40,7 @@ impl OidHoles {
 
 /// Ranges of oids, each as its first oid and the one after its last. Ranges without any object come first.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct UnusedOidRanges(VecDeque<(Oid, Oid)>);
+pub(in crate::durus) struct UnusedOidRanges(VecDeque<(Oid, Oid)>);
 
 impl UnusedOidRanges {
     /// The oids in `from..below` that are above the base's offset map.

@@ -7,23 +7,23 @@ use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use super::close::CloseReason;
-use super::delayed_syncs::RecentWrites;
-use super::invalidations::{ChangeLog, SessionInvalidations};
-use super::limits::{Limits, ListenerPolicy};
 use super::node::SessionAction;
-use super::snapshots::Snapshot;
-use super::stateless::has_none_as_state;
-use super::turns::{
+use crate::durus::caches::invalidations::{ChangeLog, SessionInvalidations};
+use crate::durus::caches::stateless::has_none_as_state;
+use crate::durus::limits::{Limits, ListenerPolicy};
+use crate::durus::oids::unused::UnusedOids;
+use crate::durus::reads::snapshots::Snapshot;
+use crate::durus::turns::delayed_syncs::RecentWrites;
+use crate::durus::turns::{
     ClientThread, CommandAwaitingTurn, Contention, RequestedTurn, SYNCS_BETWEEN_ATTEMPTS_MAX,
     StarvationTracker,
 };
-use super::unused::UnusedOids;
 use crate::types::{ConnId, Epoch, Generation, Now, Oid, Seq};
 use crate::{milestones, shelf};
 
 /// The command that a session executes once the seq that it waits for is visible on this node.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum CommandAwaitingSeq {
+pub(in crate::durus) enum CommandAwaitingSeq {
     Load(Oid),
     /// Load the root, for a client that has waited until there is one.
     FirstRoot,
@@ -34,7 +34,7 @@ pub(super) enum CommandAwaitingSeq {
 
 /// A commit that was sent to the master.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct CommitInFlight {
+pub(in crate::durus) struct CommitInFlight {
     pub request_id: u64,
     pub base_seq: Seq,
     pub uncommitted_tip_seen: Option<(Epoch, Seq)>,
@@ -49,7 +49,7 @@ pub(super) struct CommitInFlight {
 
 /// What a session's current command waits for.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum WaitState {
+pub(in crate::durus) enum WaitState {
     /// The answer to a sync request: the committed position.
     Sync(CommandAwaitingSeq),
     /// This seq must become visible on this node.
@@ -94,7 +94,7 @@ impl WaitState {
 
 /// What to repeat after a repair.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum CommandToRepeat {
+pub(in crate::durus) enum CommandToRepeat {
     /// The whole command; nothing of it was answered.
     All(CommandAwaitingSeq),
     /// The rest of a load.
@@ -104,7 +104,7 @@ pub(super) enum CommandToRepeat {
 /// A load that takes more than one share of work or waits for the disk. It is answered as of one state: no commit
 /// changes the result in between.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct BulkLoadProgress {
+pub(in crate::durus) struct BulkLoadProgress {
     pub oids: Vec<Oid>,
     /// How many of `oids` are answered.
     pub answered_count: usize,
@@ -119,7 +119,7 @@ pub(super) struct BulkLoadProgress {
 
 /// The work done for a session in its present share.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct WorkBudgetUsed {
+pub(in crate::durus) struct WorkBudgetUsed {
     pub commands: usize,
     pub oids: usize,
     pub bytes: usize,
@@ -142,7 +142,7 @@ impl WorkBudgetUsed {
 
 /// The state of one client connection.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct Session {
+pub(in crate::durus) struct Session {
     pub listener_policy: ListenerPolicy,
     pub buffer: BytesMut,
     /// When the client last sent something, or the session last answered or continued.

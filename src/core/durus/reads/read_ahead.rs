@@ -16,7 +16,7 @@ const LIMIT_MARKER_PREFIX: u64 = 0x7fff_fffe;
 pub(crate) const LIMIT_MARKER_OID: Oid = Oid(LIMIT_MARKER_PREFIX << 32);
 
 /// The limit in bytes for all records but the first, if this bulk load has one.
-pub(super) fn read_ahead_byte_limit(oids: &[Oid]) -> Option<usize> {
+pub(in crate::durus) fn read_ahead_byte_limit(oids: &[Oid]) -> Option<usize> {
     let [_, .., last] = oids else { return None };
     (last.0 >> 32 == LIMIT_MARKER_PREFIX).then_some(last.0 as u32 as usize)
 }

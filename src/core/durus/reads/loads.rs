@@ -5,14 +5,15 @@ use std::borrow::Cow;
 use bytes::{Bytes, BytesMut};
 use roaring::RoaringTreemap;
 
-use super::close::CloseReason;
-use super::limits::Limits;
-use super::node::{CommittedStateView, ReadError, SessionAction};
-use super::session::{
+use super::read_ahead;
+use crate::durus::limits::Limits;
+use crate::durus::sessions::Sessions;
+use crate::durus::sessions::close::CloseReason;
+use crate::durus::sessions::node::{CommittedStateView, ReadError, SessionAction};
+use crate::durus::sessions::session::{
     BulkLoadProgress, CommandAwaitingSeq, CommandToRepeat, OIDS_PER_WORK_SHARE, Session, WaitState,
 };
-use super::sessions::Sessions;
-use super::{read_ahead, wire};
+use crate::durus::wire;
 use crate::milestones::{self, ConflictCause};
 use crate::types::{CommitId, ConnId, Now, Oid};
 use crate::work;
@@ -25,7 +26,7 @@ const PREALLOCATED_REPLY_BYTES_MAX: usize = 256 << 10;
 impl Sessions {
     /// Loads one or more objects: as many as the share of work allows and as are in memory. The others follow in later
     /// shares.
-    pub(super) fn load(
+    pub(in crate::durus) fn load(
         &mut self,
         conn: ConnId,
         oids: Cow<'_, [Oid]>,
@@ -128,7 +129,7 @@ impl Sessions {
 
     /// Continues a load. Objects that have changed since it began are answered in their earlier state, and the client
     /// is told of the change at its next sync.
-    pub(super) fn continue_bulk_load(
+    pub(in crate::durus) fn continue_bulk_load(
         &mut self,
         conn: ConnId,
         mut bulk: BulkLoadProgress,

@@ -6,14 +6,14 @@
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
-use super::invalidations::{ChangeLog, SessionInvalidations};
-use super::limits::ListenerPolicy;
 use super::node::{CommittedStateView, SessionAction};
 use super::saved_waits::encode_command_to_repeat;
 use super::session::Session;
-use super::sessions::{CommittedSeqWaiter, Sessions};
-use super::turns::ClientThread;
-use super::unused::UnusedOids;
+use super::{CommittedSeqWaiter, Sessions};
+use crate::durus::caches::invalidations::{ChangeLog, SessionInvalidations};
+use crate::durus::limits::ListenerPolicy;
+use crate::durus::oids::unused::UnusedOids;
+use crate::durus::turns::ClientThread;
 use crate::types::{ConnId, Generation, Now, Seq};
 
 /// All sessions in serialized form, so that another process can continue them.
@@ -34,7 +34,7 @@ pub struct SavedThreads(Vec<(ConnId, ClientThread)>);
 
 /// The fields of `ChangeLog`, when every session has read it.
 #[derive(Serialize, Deserialize)]
-pub(super) struct SavedChangeLog {
+pub(in crate::durus) struct SavedChangeLog {
     pub last_visible_seq: Seq,
     pub generation: Generation,
     pub idle_sessions_changed_oids: RoaringTreemap,
@@ -43,7 +43,7 @@ pub(super) struct SavedChangeLog {
 
 /// The fields of `SessionInvalidations`.
 #[derive(Serialize, Deserialize)]
-pub(super) struct SavedInvalidations {
+pub(in crate::durus) struct SavedInvalidations {
     pub invalid_oids: RoaringTreemap,
     pub known_generation: Generation,
     pub uses_idle_changed_oids: bool,

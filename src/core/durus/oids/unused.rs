@@ -19,7 +19,7 @@ use crate::types::Oid;
 
 /// The oids that one session was given and has not used in a stored commit.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct UnusedOids {
+pub(in crate::durus) struct UnusedOids {
     all_oids: RoaringTreemap,
     /// Subset of `all_oids`: new oids of the newest commit with data, if it was refused.
     in_last_refused_commit: RoaringTreemap,

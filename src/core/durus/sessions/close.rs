@@ -1,6 +1,6 @@
 //! The reasons for closing a connection. If a limit was exceeded, the reason names it.
 
-use super::limits::{COMMAND_MAX, WAIT_MAX};
+use crate::durus::limits::{COMMAND_MAX, WAIT_MAX};
 use crate::shelf::RecordError;
 use crate::types::{Oid, Seq};
 
@@ -42,7 +42,7 @@ pub enum CloseReason {
     /// A write on a read-only listener. The protocol has no answer for it, and a conflict would cause endless retries.
     #[error("client tried to write, but this listener is read-only (listener.read_only)")]
     ReadOnly,
-    /// The client has exceeded one of the [`Limits`](super::Limits).
+    /// The client has exceeded one of the [`Limits`](crate::durus::Limits).
     #[error("limits.{name} = {limit} exceeded: {what}")]
     Limit {
         /// The key in the section `limits` of the configuration.
@@ -110,7 +110,11 @@ pub enum CloseReason {
 }
 
 impl CloseReason {
-    pub(super) fn limit_exceeded(name: &'static str, limit: u64, what: String) -> CloseReason {
+    pub(in crate::durus) fn limit_exceeded(
+        name: &'static str,
+        limit: u64,
+        what: String,
+    ) -> CloseReason {
         CloseReason::Limit { name, limit, what }
     }
 

@@ -9,11 +9,11 @@ use bytes::Bytes;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
+use super::Sessions;
 use super::node::SessionAction;
-use super::read_ahead;
 use super::session::{BulkLoadProgress, CommandAwaitingSeq, CommitInFlight, WaitState};
-use super::sessions::Sessions;
-use super::turns::CommandAwaitingTurn;
+use crate::durus::reads::read_ahead;
+use crate::durus::turns::CommandAwaitingTurn;
 use crate::types::{ConnId, Generation, Now, Oid, Seq};
 
 /// The commands that wait for the cluster, by connection, in serialized form.

@@ -5,14 +5,14 @@ use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use super::close::CloseReason;
-use super::requests::RequestToMaster;
+use crate::durus::requests::RequestToMaster;
 use crate::types::{ConnId, Epoch, Oid, Seq};
 
 /// Why a record cannot be read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ReadError {
     /// The bytes on the disk are damaged and are being repaired:
-    /// [`Sessions::resume_after_repair`](super::Sessions::resume_after_repair).
+    /// [`Sessions::resume_after_repair`](crate::durus::Sessions::resume_after_repair).
     Damaged,
     /// The record is not in memory.
     NotCached,
@@ -77,13 +77,13 @@ pub enum SessionAction {
         conn: ConnId,
         is_enabled: bool,
     },
-    /// Call [`Sessions::on_output_drained`](super::Sessions::on_output_drained) when the client has received all that
-    /// was sent so far.
+    /// Call [`Sessions::on_output_drained`](crate::durus::Sessions::on_output_drained) when the client has received
+    /// all that was sent so far.
     Drain {
         conn: ConnId,
     },
     /// Read what loads of these objects need as of that seq, and then call
-    /// [`Sessions::on_prefetched`](super::Sessions::on_prefetched).
+    /// [`Sessions::on_prefetched`](crate::durus::Sessions::on_prefetched).
     Prefetch {
         conn: ConnId,
         oids: Vec<Oid>,
@@ -96,7 +96,7 @@ pub enum SessionAction {
         conn: ConnId,
     },
     /// Send this to the master, repeatedly until it is answered. The answer goes to
-    /// [`Sessions::on_master_answer`](super::Sessions::on_master_answer), unless the request needs none.
+    /// [`Sessions::on_master_answer`](crate::durus::Sessions::on_master_answer), unless the request needs none.
     Ask {
         id: u64,
         ask: RequestToMaster,

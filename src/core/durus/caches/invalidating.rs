@@ -10,12 +10,12 @@ use std::ops::Bound;
 use roaring::RoaringTreemap;
 
 use super::invalidations::IDLE_INVALID_SET_BYTES_MAX;
-use super::node::{SessionAction, UncommittedTail};
-use super::requests::RequestToMaster;
-use super::session::{Session, WaitState};
-use super::sessions::Sessions;
 use super::still_cached::RemovedOidCacheScan;
-use super::wire;
+use crate::durus::requests::RequestToMaster;
+use crate::durus::sessions::Sessions;
+use crate::durus::sessions::node::{SessionAction, UncommittedTail};
+use crate::durus::sessions::session::{Session, WaitState};
+use crate::durus::wire;
 use crate::types::{CommitId, ConnId, Generation, Now, Oid, Seq};
 
 /// Greatest number of invalid oids that a client is sent in one share of work: 512 KiB. Tests use less.
@@ -107,7 +107,7 @@ impl Sessions {
 
     /// Tells the client which objects have changed since it was last told: a count and the oids. If there are many, the
     /// rest is sent in later shares of work. `ahead` has further changes, for the answer to `C`.
-    pub(super) fn send_invalidations(
+    pub(in crate::durus) fn send_invalidations(
         &mut self,
         conn: ConnId,
         ahead: Option<UncommittedTail>,
@@ -169,7 +169,7 @@ impl Sessions {
     }
 
     /// Sends the next part of the invalid oids. Changes since the first part are reported at the next sync.
-    pub(super) fn send_more_invalidations(
+    pub(in crate::durus) fn send_more_invalidations(
         &mut self,
         conn: ConnId,
         mut rest: RoaringTreemap,
@@ -186,7 +186,7 @@ impl Sessions {
         }
     }
 
-    pub(super) fn uncount_session_at(&mut self, generation: Generation) {
+    pub(in crate::durus) fn uncount_session_at(&mut self, generation: Generation) {
         let count =
             self.generation_counts.get_mut(&generation).expect("every open session is counted");
         *count -= 1;
@@ -195,7 +195,7 @@ impl Sessions {
         }
     }
 
-    pub(super) fn report_pack_seen_to_master(&mut self, out: &mut Vec<SessionAction>) {
+    pub(in crate::durus) fn report_pack_seen_to_master(&mut self, out: &mut Vec<SessionAction>) {
         let generation = self.generation_known_to_clients();
         if generation > self.generation_reported_as_seen {
             self.generation_reported_as_seen = generation;

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
-use super::saved::{SavedChangeLog, SavedInvalidations};
+use crate::durus::sessions::saved::{SavedChangeLog, SavedInvalidations};
 use crate::types::{ConnId, Generation, Oid, Seq};
 
 /// The shared log is full at this many oids or transactions, and sessions are brought forward. Until they are, it can
@@ -33,7 +33,7 @@ const TRANSACTION_COST_IN_OIDS: usize = LOG_OIDS_MAX / LOG_TRANSACTIONS_MAX;
 
 /// Limit for an idle session's set of changes that includes objects which its client cannot have in its cache. It holds
 /// 16,000 oids if they are far apart.
-pub(super) const IDLE_INVALID_SET_BYTES_MAX: u64 = 32 << 10;
+pub(in crate::durus) const IDLE_INVALID_SET_BYTES_MAX: u64 = 32 << 10;
 
 /// One transaction in the `ChangeLog`, with the objects that it has changed.
 #[derive(Serialize, Deserialize)]
@@ -46,7 +46,7 @@ struct ChangeLogEntry {
 
 /// The recent transactions that became visible on this node.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct ChangeLog {
+pub(in crate::durus) struct ChangeLog {
     changes: VecDeque<ChangeLogEntry>,
     logged_oid_count: usize,
     last_visible_seq: Seq,
@@ -235,7 +235,7 @@ impl ChangeLog {
 }
 
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct SessionInvalidations {
+pub(in crate::durus) struct SessionInvalidations {
     /// The log was read up to this seq.
     log_read_up_to_seq: Seq,
     own_last_commit_seq: Seq,

@@ -6,10 +6,10 @@
 
 use bytes::Bytes;
 
+use super::Sessions;
 use super::node::{CommittedStateView, SessionAction};
 use super::session::STRICT_SYNCS_AFTER_CONFLICT;
-use super::sessions::Sessions;
-use super::wire;
+use crate::durus::wire;
 use crate::types::{ConnId, Now, Oid};
 
 /// The oid whose load asks why the last commit was refused.

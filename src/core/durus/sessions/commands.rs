@@ -8,13 +8,13 @@ use bytes::{Bytes, BytesMut};
 use super::close::CloseReason;
 use super::no_space::REFUSAL_CAUSE_MARKER_OID;
 use super::node::{CommittedStateView, SessionAction, UncommittedTail};
-use super::requests::{ForwardedCommit, RequestToMaster};
 use super::session::{
     CommandAwaitingSeq, CommandToRepeat, CommitInFlight, WaitState, WorkBudgetUsed,
 };
-use super::sessions::{CommittedSeqWaiter, Sessions, open_session_mut};
-use super::turns::is_thread_marker;
-use super::wire::{self, Command};
+use super::{CommittedSeqWaiter, Sessions, open_session_mut};
+use crate::durus::requests::{ForwardedCommit, RequestToMaster};
+use crate::durus::turns::is_thread_marker;
+use crate::durus::wire::{self, Command};
 use crate::milestones::{self, ConflictCause, DurusCommandKind, Milestone};
 use crate::types::{CommitId, ConnId, Now, Oid};
 use crate::work;
@@ -23,7 +23,7 @@ use crate::work;
 const PIPELINED_INPUT_BYTES_MAX: usize = 64 << 10;
 /// The set of objects that a client may have read is sent with its commit if it is not larger than this, or not larger
 /// than the commit itself. Otherwise the master has to ask for it, and the whole commit is sent again.
-pub(super) const ATTACHED_READ_SET_BYTES_MAX: usize = 4 << 10;
+pub(in crate::durus) const ATTACHED_READ_SET_BYTES_MAX: usize = 4 << 10;
 /// A buffer that grew beyond this for a large command is freed after it.
 const IDLE_INPUT_BUFFER_BYTES_MAX: usize = 64 << 10;
 
@@ -64,7 +64,7 @@ impl Sessions {
     }
 
     /// Executes commands until one must wait or is incomplete, the connection ends, or the share of work is used up.
-    pub(super) fn run_buffered_commands(
+    pub(in crate::durus) fn run_buffered_commands(
         &mut self,
         conn: ConnId,
         now: Now,
@@ -213,7 +213,7 @@ impl Sessions {
     }
 
     /// Answers a read from this node's visible state. A session's first read is preceded by a sync.
-    pub(super) fn read(
+    pub(in crate::durus) fn read(
         &mut self,
         conn: ConnId,
         reading: CommandAwaitingSeq,
@@ -229,7 +229,7 @@ impl Sessions {
         }
     }
 
-    pub(super) fn begin_sync(
+    pub(in crate::durus) fn begin_sync(
         &mut self,
         conn: ConnId,
         then: CommandAwaitingSeq,
@@ -240,7 +240,7 @@ impl Sessions {
         self.request_committed_seq(CommittedSeqWaiter::Command(conn), out);
     }
 
-    pub(super) fn set_wait_state(&mut self, conn: ConnId, waiting: WaitState, now: Now) {
+    pub(in crate::durus) fn set_wait_state(&mut self, conn: ConnId, waiting: WaitState, now: Now) {
         let session = self.sessions.get_mut(&conn).expect("an open session");
         self.unfinished_bulk_loads
             .extend(waiting.pending_bulk_load().map(|bulk| (bulk.as_of_seq, conn)));
@@ -249,7 +249,7 @@ impl Sessions {
     }
 
     /// Answers from this node's visible state, in one step, so that no commit can change the state in between.
-    pub(super) fn answer_from_visible_state(
+    pub(in crate::durus) fn answer_from_visible_state(
         &mut self,
         conn: ConnId,
         reading: CommandAwaitingSeq,
@@ -289,7 +289,7 @@ impl Sessions {
     }
 
     /// Answers `C`: tells the client of the visible changes, and of those in `ahead`.
-    pub(super) fn answer_commit_command(
+    pub(in crate::durus) fn answer_commit_command(
         &mut self,
         conn: ConnId,
         ahead: Option<UncommittedTail>,
@@ -376,7 +376,12 @@ impl Sessions {
     }
 
     /// Suspends a command that needs data which is damaged on this node's disk.
-    pub(super) fn wait_for_repair(&mut self, conn: ConnId, rest: CommandToRepeat, now: Now) {
+    pub(in crate::durus) fn wait_for_repair(
+        &mut self,
+        conn: ConnId,
+        rest: CommandToRepeat,
+        now: Now,
+    ) {
         self.set_wait_state(conn, WaitState::Repair(rest), now);
         self.awaiting_repair.insert(conn);
     }
