@@ -1,7 +1,7 @@
 //! Everything that administrators and scripts see of the cluster.
 //!
 //! A node collects what it knows (the replicated state, the last heartbeat of each member and its age) in a
-//! [`view::ClusterView`]. [`status::status`] and [`history::history`] turn it into JSON, which scripts rely on, and
+//! [`view::ClusterView`]. [`status::status`] and [`listings`] turn it into JSON, which scripts rely on, and
 //! [`render`] turns that JSON into tables. `ctl`, the HTTP pages and the playground all do it this way, so they always
 //! agree.
 //!
@@ -11,37 +11,17 @@
 //! Nothing here reads a clock, a file or a socket.
 
 pub mod advice;
-pub mod authority;
-pub mod backups;
-pub mod certificate;
-pub mod config;
 #[doc(hidden)]
 pub mod dispatch;
-pub mod durability;
 pub mod events;
-pub mod generations;
-pub mod glance;
-pub mod history;
-mod lag;
-pub mod maintenance;
+pub mod listings;
 pub mod model;
-mod past;
 pub mod problems;
-pub mod proxies;
-pub mod readiness;
 pub mod render;
-mod safety;
-pub mod secrets;
-pub mod sentences;
-pub mod shell;
 pub mod status;
-mod summary;
 #[doc(hidden)]
 pub mod testing;
-pub mod top;
 pub mod view;
-pub mod words;
-pub mod wrap;
 
 use packmaster_proto::admin::{AdminReply, Outcome};
 use packmaster_proto::control::ControlState;
@@ -57,7 +37,7 @@ pub fn status_reply(id: u64, view: &view::ClusterView) -> AdminReply {
 
 /// The answer to `history`, with its JSON; a refusal if decision `number` is no longer kept.
 pub fn history_reply(id: u64, cluster: &str, state: &ControlState, number: u64) -> AdminReply {
-    match history::history(cluster, state, number) {
+    match listings::history::history(cluster, state, number) {
         Ok(history) => {
             let json = serde_json::to_vec(&history).expect("a history is always representable");
             let message = format!("{} decisions", history.decisions.len());

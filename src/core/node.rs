@@ -24,6 +24,6 @@ pub use state::local_file::FETCH_BYTES_MAX;
 pub use state::local_file::FOLLOW_BYTES;
 pub use state::setup::Setup;
 
-pub use crate::admin::sentences::REMOVED;
+pub use crate::admin::model::sentences::REMOVED;
 pub use crate::failover::controller::Timing;
 pub use crate::storage::task::FIRST;

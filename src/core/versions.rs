@@ -14,7 +14,7 @@ use std::fmt;
 
 use packmaster_proto::control::{Formats, Hello};
 
-use crate::admin::shell::printable;
+use crate::admin::render::shell::printable;
 
 /// The version of this program.
 pub const PROGRAM_VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -11,19 +11,21 @@ pub mod admin {
         };
     }
     pub mod authority {
-        pub use packmaster_core::admin::authority::{
+        pub use packmaster_core::admin::status::authority::{
             AuthorityStatus, CA_DIRECTORY_NAME as DIRECTORY, CONFIG_FILE_NAME as CONFIGURATION,
             predates_ca_key_sharing as lacks_ledger, running_holders,
         };
     }
     pub mod backups {
-        pub use packmaster_core::admin::backups::{ArchiveStatus, Backups};
+        pub use packmaster_core::admin::status::backups::{ArchiveStatus, Backups};
     }
     pub mod certificate {
-        pub use packmaster_core::admin::certificate::{EXPIRES_SOON_DAYS, days_left, expiry_text};
+        pub use packmaster_core::admin::status::certificate::{
+            EXPIRES_SOON_DAYS, days_left, expiry_text,
+        };
     }
     pub mod config {
-        pub use packmaster_core::admin::config::{
+        pub use packmaster_core::admin::listings::config::{
             ConfigListing, ConfigListing as Shown, Setting, display_value as readable, show,
         };
     }
@@ -33,7 +35,7 @@ pub mod admin {
         };
     }
     pub mod durability {
-        pub use packmaster_core::admin::durability::{DurabilityStatus, LossStatus};
+        pub use packmaster_core::admin::status::durability::{DurabilityStatus, LossStatus};
     }
     pub mod events {
         pub use packmaster_core::admin::events::{
@@ -41,7 +43,7 @@ pub mod admin {
         };
     }
     pub mod generations {
-        pub use packmaster_core::admin::generations::{
+        pub use packmaster_core::admin::listings::generations::{
             GenerationFile, GenerationFile as Kept, GenerationListing,
             GenerationListing as Generations, NodeGenerations, RetainedFiles as HeldBack,
             RetainedFiles, files_kept_for_lagging_members as held_back,
@@ -49,18 +51,18 @@ pub mod admin {
         };
     }
     pub mod glance {
-        pub use packmaster_core::admin::glance::{COLUMNS, recent_latency_ms, row};
+        pub use packmaster_core::admin::render::glance::{COLUMNS, recent_latency_ms, row};
 
         pub use crate::exports::status_text::headline;
     }
     pub mod history {
-        pub use packmaster_core::admin::history::{
+        pub use packmaster_core::admin::listings::history::{
             Decision, DecisionNotFoundError, DecisionNotFoundError as NoDecision, History, history,
         };
-        pub use packmaster_core::admin::sentences::without_pack_id;
+        pub use packmaster_core::admin::model::sentences::without_pack_id;
     }
     pub mod maintenance {
-        pub use packmaster_core::admin::maintenance::{
+        pub use packmaster_core::admin::status::maintenance::{
             DueTime as Due, DueTime, MaintenanceStatus, PausedNode,
             ScheduledPromoteStatus as Scheduled, ScheduledPromoteStatus,
             rfc3339_whole_seconds as clock_time,
@@ -82,12 +84,12 @@ pub mod admin {
         };
     }
     pub mod proxies {
-        pub use packmaster_core::admin::proxies::{
+        pub use packmaster_core::admin::status::proxies::{
             ProxiesStatus, ProxyCertificate, ProxyStatus, clients,
         };
     }
     pub mod readiness {
-        pub use packmaster_core::admin::readiness::{
+        pub use packmaster_core::admin::status::readiness::{
             IsolationReason as Isolation, IsolationReason, Judgement, ReadinessFailure,
             ReadinessFailure as Unavailable, ReadinessInputs as Readiness, ReadinessInputs,
             check_is_slave as is_slave, check_own_health as is_sound, is_master, is_ready,
@@ -104,13 +106,13 @@ pub mod admin {
         pub use crate::exports::status_text::{details, short_status, status};
     }
     pub mod secrets {
-        pub use packmaster_core::admin::secrets::{
+        pub use packmaster_core::admin::render::secrets::{
             HOOK_TABLE_NAME as HOOKS, LEFT_OUT, NON_SECRET_KEYS as PUBLIC,
             redact_set_argument as public_override,
         };
     }
     pub mod shell {
-        pub use packmaster_core::admin::shell::{printable, quoted};
+        pub use packmaster_core::admin::render::shell::{printable, quoted};
     }
     pub mod status {
         pub use packmaster_core::admin::status::status;
@@ -119,7 +121,7 @@ pub mod admin {
         pub use packmaster_core::admin::testing::view;
     }
     pub mod top {
-        pub use packmaster_core::admin::top::{
+        pub use packmaster_core::admin::listings::top::{
             ActivityCounts, ActivityCounts as Counts, COUNT_MS_MAX, NodeActivityReport,
             NodeActivityReport as NodeTop, ROWS_MAX, TopClient, TopObject, class_of,
         };
@@ -128,11 +130,11 @@ pub mod admin {
         pub use packmaster_core::admin::view::{ClusterView, LastBeat};
     }
     pub mod words {
-        pub use packmaster_core::admin::sentences::CERTIFICATE_REFUSED;
-        pub use packmaster_core::admin::words::NodeRole;
+        pub use packmaster_core::admin::model::sentences::CERTIFICATE_REFUSED;
+        pub use packmaster_core::admin::model::words::NodeRole;
     }
     pub mod wrap {
-        pub use packmaster_core::admin::wrap::{
+        pub use packmaster_core::admin::render::wrap::{
             example, indented, labelled, paragraph, split_advice,
         };
 

@@ -1,8 +1,9 @@
 //! The released functions that show a status. They get its advice only as lines.
 
 use packmaster_core::admin::model::Status;
-use packmaster_core::admin::sentences::report_of_older_node;
-use packmaster_core::admin::{glance, render, wrap};
+use packmaster_core::admin::model::sentences::report_of_older_node;
+use packmaster_core::admin::render;
+use packmaster_core::admin::render::{glance, wrap};
 use packmaster_core::next_step::run;
 
 /// The verdict, whether the data is safe, and what to run.

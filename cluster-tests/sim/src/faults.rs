@@ -510,7 +510,8 @@ mod tests {
     fn every_setting_gets_random_values_or_is_listed_here() {
         let mut rng = Rng::new(1);
         let drawn: Vec<_> = (0..1000).flat_map(|_| settings(&mut rng)).collect();
-        let all = packmaster_core::admin::config::show("", &Default::default(), 1).settings;
+        let all =
+            packmaster_core::admin::listings::config::show("", &Default::default(), 1).settings;
         let mut never: Vec<_> = all.iter().map(|setting| setting.name.as_str()).collect();
         never.retain(|name| drawn.iter().all(|(other, _)| other != name));
         let listed = [

@@ -11,7 +11,7 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use packmaster_core::admin::shell;
+use packmaster_core::admin::render::shell;
 use packmaster_core::versions;
 use packmaster_proto::control::{Hello, Lane};
 use packmaster_server::enrolment::findable;

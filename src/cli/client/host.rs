@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use packmaster_core::admin::model::Status;
-use packmaster_core::admin::shell::{printable, quoted};
+use packmaster_core::admin::render::shell::{printable, quoted};
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::runtime::systemd::StatusKind::{self, CannotStart, Running};
 

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use packmaster_core::admin::authority::CONFIG_FILE_NAME;
-use packmaster_core::admin::shell::quoted;
+use packmaster_core::admin::render::shell::quoted;
+use packmaster_core::admin::status::authority::CONFIG_FILE_NAME;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::sudo;
 use packmaster_server::system::{Account, user_name};

@@ -4,10 +4,10 @@ use std::os::unix::fs::{MetadataExt, chown};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use packmaster_core::admin::model::words::NodeRole;
 use packmaster_core::admin::model::{NodeStatus, Status};
 use packmaster_core::admin::problems::Problem;
-use packmaster_core::admin::shell::printable;
-use packmaster_core::admin::words::NodeRole;
+use packmaster_core::admin::render::shell::printable;
 use packmaster_server::disk::private::create_dir;
 use packmaster_server::errln;
 use packmaster_server::system::user_name;

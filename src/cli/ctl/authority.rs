@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use packmaster_core::admin::authority::{AuthorityStatus, running_holders};
-use packmaster_core::admin::shell::quoted;
+use packmaster_core::admin::render::shell::quoted;
+use packmaster_core::admin::status::authority::{AuthorityStatus, running_holders};
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::entry::order::Kind;
 use packmaster_proto::entry::{List, Order, Replace};

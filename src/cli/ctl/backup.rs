@@ -23,8 +23,8 @@ use std::time::Duration;
 use indicatif::HumanBytes;
 use lineage::LineageChecker;
 use name::BackupFreshness;
+use packmaster_core::admin::render::shell::quoted;
 use packmaster_core::admin::rfc3339;
-use packmaster_core::admin::shell::quoted;
 use packmaster_core::replica::{
     Options, Replica, ReplicaError, Report, SharedSource, note_name, partial_file_name,
 };

@@ -2,7 +2,7 @@
 
 use comfy_table::presets::NOTHING;
 use comfy_table::{ContentArrangement, Table};
-use packmaster_core::admin::config::{ConfigListing, display_value};
+use packmaster_core::admin::listings::config::{ConfigListing, display_value};
 use packmaster_core::control::{ARCHIVE_RECIPIENT, ARCHIVE_URL, check_setting};
 use packmaster_proto::admin;
 use packmaster_proto::admin::admin_request::Verb as Ask;
@@ -110,8 +110,8 @@ fn settings_table(listing: &ConfigListing, width: u16) -> Table {
 mod tests {
     use std::time::Duration;
 
-    use packmaster_core::admin::config::show;
     use packmaster_core::admin::data_reply;
+    use packmaster_core::admin::listings::config::show;
     use packmaster_proto::control::ControlState;
 
     use super::*;

@@ -1,6 +1,6 @@
 //! `ctl generations`: which generations each node has on its disk, and why.
 
-use packmaster_core::admin::generations::GenerationListing;
+use packmaster_core::admin::listings::generations::GenerationListing;
 use packmaster_core::admin::render;
 use packmaster_proto::admin;
 use packmaster_proto::admin::admin_request::Verb;

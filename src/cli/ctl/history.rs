@@ -3,8 +3,8 @@
 use std::io::{self, IsTerminal};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use packmaster_core::admin::history::{Decision, History};
-use packmaster_core::admin::shell::printable;
+use packmaster_core::admin::listings::history::{Decision, History};
+use packmaster_core::admin::render::shell::printable;
 use packmaster_core::admin::{render, rfc3339};
 use packmaster_core::control::AUTOMATIC;
 use packmaster_proto::admin::plan_restore::State;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use packmaster_core::admin::shell::quoted;
+use packmaster_core::admin::render::shell::quoted;
 use packmaster_core::parse;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::entry::order::Kind;

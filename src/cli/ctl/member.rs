@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 mod request;
 mod revocation;
 
-use packmaster_core::admin::authority::{KeyHandover, plan_ca_key_handover};
+use packmaster_core::admin::model::words::NodeRole;
 use packmaster_core::admin::model::{NodeStatus, Status};
 use packmaster_core::admin::render;
-use packmaster_core::admin::shell::quoted;
-use packmaster_core::admin::words::NodeRole;
+use packmaster_core::admin::render::shell::quoted;
+use packmaster_core::admin::status::authority::{KeyHandover, plan_ca_key_handover};
 use packmaster_core::versions::Release;
 use packmaster_proto::admin;
 use packmaster_proto::admin::AdminReply;

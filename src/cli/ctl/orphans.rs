@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use packmaster_core::admin::render::shell::quoted;
 use packmaster_core::admin::rfc3339;
-use packmaster_core::admin::shell::quoted;
 use packmaster_core::datadir::orphans::{HEADER_BYTES_MAX, ORPHANS_DIRECTORY, OrphanFileHeader};
 use packmaster_core::next_step;
 use packmaster_core::replica::{FileOffer, Options, ReplicaError, Source, SourceError};

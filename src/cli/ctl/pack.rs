@@ -3,10 +3,10 @@
 use std::time::{Duration, Instant};
 
 use indicatif::ProgressBar;
+use packmaster_core::admin::model::sentences::{parse_pack_step_durations, without_pack_id};
 use packmaster_core::admin::model::{PackStatus, Status};
 use packmaster_core::admin::render;
 use packmaster_core::admin::render::{bytes, milliseconds};
-use packmaster_core::admin::sentences::{parse_pack_step_durations, without_pack_id};
 use packmaster_core::control::{AUTOMATIC, DecisionKind};
 use packmaster_proto::admin;
 use packmaster_proto::admin::PackVerb;

@@ -4,7 +4,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use packmaster_core::admin::model::Status;
-use packmaster_core::admin::readiness::{
+use packmaster_core::admin::status::readiness::{
     Judgement, check_is_slave, check_own_health, is_master, is_ready,
 };
 use packmaster_core::delays::{CUT_OFF_MS, SWITCH_PATIENCE_MS};

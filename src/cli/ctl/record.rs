@@ -4,9 +4,9 @@ use std::fs::File;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
+use packmaster_core::admin::model::sentences::recording_id;
 use packmaster_core::admin::model::{NodeStatus, Status};
-use packmaster_core::admin::sentences::recording_id;
-use packmaster_core::admin::shell::quoted;
+use packmaster_core::admin::render::shell::quoted;
 use packmaster_proto::admin::Record;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_server::disk::private;

@@ -7,7 +7,7 @@
 
 mod search;
 
-use packmaster_core::admin::shell::quoted;
+use packmaster_core::admin::render::shell::quoted;
 use packmaster_core::datadir::rescue;
 use packmaster_core::datadir::survivor::{Survivor, SurvivorRunState};
 use packmaster_core::datadir::survivors::{MissingData, RescueConsent, SKIPPED_OIDS, Survivors};

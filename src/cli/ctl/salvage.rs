@@ -10,7 +10,7 @@ mod members;
 use std::path::Path;
 
 use members::{MembersByReachability, ReachableMember};
-use packmaster_core::admin::shell::quoted;
+use packmaster_core::admin::render::shell::quoted;
 use packmaster_core::datadir::rescue;
 use packmaster_core::datadir::survivors::{
     SKIPPED_MEMBER_IDS, SKIPPED_OIDS, first_epoch_after_rescue,

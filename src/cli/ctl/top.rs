@@ -5,15 +5,15 @@ use std::collections::BTreeMap;
 use std::thread;
 use std::time::Duration;
 
-use packmaster_core::admin::model::NodeStatus;
-use packmaster_core::admin::proxies::clients;
-use packmaster_core::admin::render::{bytes, milliseconds, plain_table};
-use packmaster_core::admin::shell::printable;
-use packmaster_core::admin::top::{
+use packmaster_core::admin::listings::top::{
     ActivityCounts, ActivityWithTurns, AwaitedClient, COUNT_MS_MAX, NodeActivityReport, ROWS_MAX,
     TopObject,
 };
-use packmaster_core::admin::words::NodeRole;
+use packmaster_core::admin::model::NodeStatus;
+use packmaster_core::admin::model::words::NodeRole;
+use packmaster_core::admin::render::shell::printable;
+use packmaster_core::admin::render::{bytes, milliseconds, plain_table};
+use packmaster_core::admin::status::proxies::clients;
 use packmaster_proto::admin::Top;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_server::errln;

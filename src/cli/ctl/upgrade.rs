@@ -1,9 +1,9 @@
 //! `ctl upgrade check`: whether the nodes may be upgraded, one at a time, to the version of the running binary.
 
+use packmaster_core::admin::model::words::NodeRole;
 use packmaster_core::admin::model::{NodeStatus, Status, Verdict};
-use packmaster_core::admin::proxies::ProxyVersion;
-use packmaster_core::admin::shell::printable;
-use packmaster_core::admin::words::NodeRole;
+use packmaster_core::admin::render::shell::printable;
+use packmaster_core::admin::status::proxies::ProxyVersion;
 use packmaster_core::control::COMMAND_LEVEL;
 use packmaster_core::versions::{
     DIRECTORY_FORMAT, PROGRAM_VERSION, PROTOCOLS, ProtocolVersionRange, skips_a_release,

@@ -6,8 +6,8 @@
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
+use packmaster_core::admin::model::words::NodeRole;
 use packmaster_core::admin::model::{NodeStatus, Status};
-use packmaster_core::admin::words::NodeRole;
 use packmaster_proto::admin;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_server::errln;

@@ -8,9 +8,9 @@ use std::sync::mpsc::{self, Receiver, SyncSender};
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
-use packmaster_core::admin::glance::recent_latency_ms;
-use packmaster_core::admin::history::Decision;
+use packmaster_core::admin::listings::history::Decision;
 use packmaster_core::admin::model::{Status, StatusReport};
+use packmaster_core::admin::render::glance::recent_latency_ms;
 use ratatui::DefaultTerminal;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEvent, KeyModifiers};
 use tokio::signal::unix::{SignalKind, signal};

@@ -10,8 +10,8 @@ mod world;
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context, ensure};
-use packmaster_core::admin::config::{ConfigListing, Setting};
-use packmaster_core::admin::history::{Decision, History};
+use packmaster_core::admin::listings::config::{ConfigListing, Setting};
+use packmaster_core::admin::listings::history::{Decision, History};
 use packmaster_core::admin::model::Status;
 use packmaster_core::admin::render::milliseconds;
 use packmaster_core::control::DecisionKind;

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use indicatif::HumanBytes;
-use packmaster_core::admin::shell::{printable, quoted};
+use packmaster_core::admin::render::shell::{printable, quoted};
 pub(crate) use packmaster_server::archive::{
     ArchiveEncryptionKeys, ArchiveUpdateRequest, FolderUpToPiece, Reader, RestoreError,
     RestorePoint, SecretKeyFileArg, UpToDateAt, VerifiedState, WriteError, WriteOutcome, Writer,

@@ -1,7 +1,7 @@
 //! Lists the subcommands in `--help` in groups by task. clap has headings only for options.
 
 use clap::Command;
-use packmaster_core::admin::wrap;
+use packmaster_core::admin::render::wrap;
 
 /// A heading, and the names of its commands.
 pub type Group = (&'static str, &'static [&'static str]);

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Command;
-use packmaster_core::admin::wrap;
+use packmaster_core::admin::render::wrap;
 use packmaster_server::errln;
 
 use super::help_groups::{Group, with_grouped_help};

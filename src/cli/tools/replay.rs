@@ -7,8 +7,8 @@ use std::process::ExitCode;
 use std::sync::mpsc::{Sender, channel};
 
 use anyhow::Context;
+use packmaster_core::admin::render::shell::printable;
 use packmaster_core::admin::rfc3339;
-use packmaster_core::admin::shell::printable;
 use packmaster_core::recorder::{Outcome, Recording, Replayed, StepDescription};
 use packmaster_server::system::print_error_and_fail;
 use packmaster_server::terminal::EscapingWriter;

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, Result};
-use packmaster_core::admin::shell::quoted;
+use packmaster_core::admin::render::shell::quoted;
 use packmaster_core::storage::task::CURRENT;
 use packmaster_server::config::RawConfig;
 use packmaster_server::disk::posix::{DirLock, PosixDisk};

@@ -171,7 +171,7 @@ pub fn advice(view: &ClusterView, status: &Status) -> Vec<Advice> {
         all_advice.extend(advise_accepting_loss(view, status));
         all_advice.push(rescue);
     }
-    super::maintenance::add_resume_and_undrain_advice(view, &mut all_advice);
+    super::status::maintenance::add_resume_and_undrain_advice(view, &mut all_advice);
     if let Some(pack) = &status.pack {
         // A pack continues without a node whose base was outvoted.
         let is_odd = |name: &str| status.node(name).is_some_and(|node| node.odd_build.is_some());
@@ -201,7 +201,7 @@ pub fn advice(view: &ClusterView, status: &Status) -> Vec<Advice> {
 fn was_removed(view: &ClusterView, name: &str) -> bool {
     view.state.history.iter().any(|decision| {
         DecisionKind::of(&decision.what) == DecisionKind::MemberLeaves
-            && super::sentences::parse_leaving_member_name(&decision.why) == name
+            && super::model::sentences::parse_leaving_member_name(&decision.why) == name
     })
 }
 

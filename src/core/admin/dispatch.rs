@@ -6,7 +6,7 @@
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminRequest, Restore};
 
-use super::shell::printable;
+use super::render::shell::printable;
 
 /// The part of a node that answers a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use super::history::Decision;
+use super::listings::history::Decision;
 use super::model::{Status, Verdict};
 use super::problems::{Problem, Severity};
 use super::rfc3339;

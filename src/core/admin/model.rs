@@ -4,14 +4,16 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::durability::DurabilityStatus;
-use super::generations::RetainedFiles;
+use super::listings::generations::RetainedFiles;
+use super::status::durability::DurabilityStatus;
 use crate::next_step::NextStep;
 
 mod integrity;
 mod node;
 mod pack;
 mod rebase;
+pub mod sentences;
+pub mod words;
 
 pub use integrity::{
     CorruptionStatus, DamageExaminationStatus, MissingFilesStatus, ScrubStatus, UnrepairedBlocks,
@@ -54,7 +56,7 @@ pub struct Status {
     pub paused: bool,
     /// Pauses, drained nodes and the scheduled promote.
     #[serde(default)]
-    pub maintenance: super::maintenance::MaintenanceStatus,
+    pub maintenance: super::status::maintenance::MaintenanceStatus,
     /// `null` unless a pack is in progress.
     pub pack: Option<PackStatus>,
     /// Who asked for a pack that an election cancelled and that starts again automatically.
@@ -71,14 +73,14 @@ pub struct Status {
     pub nodes: Vec<NodeStatus>,
     /// Processes of `packmaster proxy`. They do not affect the verdict.
     #[serde(default)]
-    pub proxies: super::proxies::ProxiesStatus,
+    pub proxies: super::status::proxies::ProxiesStatus,
     /// Suggested commands, the most urgent first.
     pub next: Vec<String>,
     /// The node that answered.
     pub answered_by: String,
     /// Whether the answering node is cut off.
     #[serde(default)]
-    pub readiness: super::readiness::ReadinessInputs,
+    pub readiness: super::status::readiness::ReadinessInputs,
     /// How far the newest election has come.
     pub phase: ElectionPhaseStatus,
     /// Number of decisions ever made, which is the number of the newest one in the history.
@@ -94,10 +96,10 @@ pub struct Status {
     pub command_level: u32,
     /// The cluster's own CA; `null` unless `packmaster serve` has created the cluster.
     #[serde(default)]
-    pub authority: Option<super::authority::AuthorityStatus>,
+    pub authority: Option<super::status::authority::AuthorityStatus>,
     /// What would be left if all hosts were lost.
     #[serde(default)]
-    pub backups: super::backups::Backups,
+    pub backups: super::status::backups::Backups,
     /// The state that the pack in progress restores; `null` if no restore is in progress.
     #[serde(default)]
     pub restoring: Option<String>,
@@ -117,7 +119,7 @@ pub struct StatusReport {
     /// The entries of `next`, in their parts.
     pub steps: Vec<NextStep>,
     /// The versions of the connected proxies, sorted by name.
-    pub proxy_versions: Vec<super::proxies::ProxyVersion>,
+    pub proxy_versions: Vec<super::status::proxies::ProxyVersion>,
 }
 
 impl StatusReport {
@@ -128,7 +130,7 @@ impl StatusReport {
             (Ok(explanation), Ok(steps)) => {
                 StatusReport { status, explanation, steps, proxy_versions }
             }
-            _ => super::sentences::report_of_older_node(&status),
+            _ => sentences::report_of_older_node(&status),
         }
     }
 }

@@ -3,11 +3,15 @@
 use comfy_table::presets::NOTHING;
 use comfy_table::{ContentArrangement, Table, TableComponent};
 
-use super::generations::GenerationListing;
+use super::listings::generations::GenerationListing;
 pub use crate::types::bytes_text as bytes;
 
+pub mod glance;
 mod history;
+pub mod secrets;
+pub mod shell;
 mod status;
+pub mod wrap;
 
 pub use history::{explain_decision, history};
 pub use status::{

@@ -1,11 +1,26 @@
 //! The status of the cluster as one node sees it: a pure function of what that node knows.
 
+pub mod authority;
+pub mod backups;
+pub mod certificate;
+pub mod durability;
+pub(super) mod lag;
+pub mod maintenance;
+pub mod proxies;
+pub mod readiness;
+pub(super) mod safety;
+pub(super) mod summary;
+
 use packmaster_proto::control::{
     Beat, DamageContent, FilesReport, GenerationRecord, Member, PackState, QuarantineCause,
     RebaseMethod, RebaseProgress, Rebases, Rot, Scrubbing,
 };
 
-use super::lag::{compute_lag, reported_position, reported_tip};
+use self::lag::{compute_lag, reported_position, reported_tip};
+use self::safety::check_eligible;
+use self::summary::Place;
+use super::listings::generations;
+use super::model::words::{NodeRole, anomaly_kind_name};
 use super::model::{
     Addresses, CorruptionStatus, DamageExaminationStatus, DiskStatus, ElectionPhaseStatus,
     GenerationStatus, LastRebase, MissingFilesStatus, NEW_DISK_STATE, NodeAnomalyStatus,
@@ -13,14 +28,8 @@ use super::model::{
     RunningRebaseStatus, ScrubStatus, Status, StatusReport, SupportedVersions, UnrepairedBlocks,
     VerifiedPosition,
 };
-use super::safety::{self, check_eligible};
-use super::summary::Place;
 use super::view::ClusterView;
-use super::words::{NodeRole, anomaly_kind_name};
-use super::{
-    advice, certificate, durability, generations, maintenance, non_empty, problems, rfc3339,
-    summary, to_hex,
-};
+use super::{advice, non_empty, problems, rfc3339, to_hex};
 use crate::control::Role;
 use crate::policy::disk_space;
 use crate::policy::eligible::undrained;
@@ -57,19 +66,19 @@ pub fn report(view: &ClusterView) -> StatusReport {
         pack_again: non_empty(&state.pack_again),
         promote: promote_status(view),
         if_master_died: safety::predict_failover(view),
-        proxies: super::proxies::proxies_status(view),
+        proxies: proxies::proxies_status(view),
         held_back: generations::files_kept_for_lagging_members(view),
         nodes: state.members.iter().map(|member| node_status(view, member)).collect(),
         next: Vec::new(),
         answered_by: view.name(view.own),
-        readiness: super::readiness::readiness_inputs(view),
+        readiness: readiness::readiness_inputs(view),
         phase: election_phase(view),
         cluster_id: non_empty(&to_hex(state.rescues.last().unwrap_or(&state.origin))),
         broken_links: view.broken_links().into_iter().map(link_names).collect(),
         decisions: state.decisions,
         command_level: state.command_level,
-        authority: super::authority::authority_status(view),
-        backups: super::backups::backup_status(view),
+        authority: authority::authority_status(view),
+        backups: backups::backup_status(view),
         restoring: restore.and_then(|restore| Some(restore.source.as_ref()?.what.clone())),
         problems: Vec::new(),
     };
@@ -77,12 +86,7 @@ pub fn report(view: &ClusterView) -> StatusReport {
     let explanation = summary::summary_line(view, &status, Place::BelowHeadline);
     let advice = advice::advice(view, &status);
     let steps = problems::add_problems_to_status(&mut status, view, &advice);
-    StatusReport {
-        status,
-        explanation,
-        steps,
-        proxy_versions: super::proxies::proxy_versions(view),
-    }
+    StatusReport { status, explanation, steps, proxy_versions: proxies::proxy_versions(view) }
 }
 
 fn promote_status(view: &ClusterView) -> Option<PromoteStatus> {

@@ -7,7 +7,7 @@ use packmaster_proto::control::{
 };
 
 use super::model::NodeAnomalyStatus;
-use super::sentences;
+use super::model::sentences;
 use crate::control::Role;
 use crate::policy::commit_space;
 use crate::policy::eligible::{AgreedFile, EligibilityFacts};
@@ -201,7 +201,7 @@ impl ClusterView {
         self.members_with_other_ca.contains(&id)
             && self.accepting.contains(&id)
             && self.fresh_beat(id).is_none()
-            && super::authority::report(self, self.own).is_some()
+            && super::status::authority::report(self, self.own).is_some()
     }
 
     /// The member with this id, if the replicated state has one.

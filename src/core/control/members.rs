@@ -163,7 +163,7 @@ impl State {
         refuse_if(!can_lead, || format!("without {name} there would be no master"))?;
         self.leaving_members.insert(node);
         self.last_member_change_index = self.applied_index;
-        // `admin::sentences` reads the name back.
+        // `admin::model::sentences` reads the name back.
         let why = with_reason(&format!("{name} leaves the cluster"), &leaves.reason);
         self.add_history(at, DecisionKind::MemberLeaves, Some(node), &leaves.asked_by, &why);
         Ok(())

@@ -2,9 +2,9 @@
 
 use super::identity;
 use super::orphans::{HEADER_BYTES_MAX, ORPHANS_DIRECTORY, OrphanFileHeader};
+use crate::admin::model::words::NodeRole;
 use crate::admin::model::{ElectionPhaseStatus, NodeStatus, Status};
 use crate::admin::rfc3339;
-use crate::admin::words::NodeRole;
 use crate::control::State;
 use crate::datadir::rescue;
 use crate::replication::quorum::Durability;

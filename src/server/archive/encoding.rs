@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use age::{pq, x25519};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use bytes::Bytes;
-use packmaster_core::admin::shell::printable;
+use packmaster_core::admin::render::shell::printable;
 use packmaster_core::replica::SourceError;
 
 use super::object::ObjectError;

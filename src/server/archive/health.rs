@@ -5,8 +5,8 @@
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use packmaster_core::admin::sentences::{lost_folder_sentence, reports_lost_folder};
-use packmaster_core::admin::shell::{printable, quoted};
+use packmaster_core::admin::model::sentences::{lost_folder_sentence, reports_lost_folder};
+use packmaster_core::admin::render::shell::{printable, quoted};
 use packmaster_core::replica::{ReplicaError, SourceError};
 use packmaster_proto::control::ArchiveReport;
 

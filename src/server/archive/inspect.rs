@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use packmaster_core::admin::shell::printable;
+use packmaster_core::admin::render::shell::printable;
 use packmaster_core::replica::{ReplicaError, SourceError};
 use packmaster_core::shelf::{Scan, ScanItem, ScanStepResult};
 

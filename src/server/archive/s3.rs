@@ -12,7 +12,7 @@ use object_store::path::Path;
 use object_store::{
     GetResult, ObjectStore, ObjectStoreExt, ObjectStoreScheme, Result as S3Result, RetryConfig,
 };
-use packmaster_core::admin::shell::printable;
+use packmaster_core::admin::render::shell::printable;
 use packmaster_core::replica::SourceError;
 use reqwest::Url;
 use tokio::runtime::{Builder, Runtime};

@@ -658,7 +658,7 @@ fn refresh_listing_from_head(listing: &mut ArchiveListing) -> Result<bool> {
 }
 
 fn other_database_error(summary: &PieceSummary) -> WriteError {
-    let cluster = summary.cluster.as_deref().map(packmaster_core::admin::shell::printable);
+    let cluster = summary.cluster.as_deref().map(packmaster_core::admin::render::shell::printable);
     let owner = cluster.map(|name| format!(", that of the cluster {name}")).unwrap_or_default();
     WriteError::OtherDatabase(format!("the archive holds another database{owner}"))
 }

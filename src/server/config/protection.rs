@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use packmaster_core::admin::certificate::{EXPIRES_SOON_DAYS, expiry_text};
-use packmaster_core::admin::shell::quoted;
+use packmaster_core::admin::render::shell::quoted;
+use packmaster_core::admin::status::certificate::{EXPIRES_SOON_DAYS, expiry_text};
 
 use super::HostConfigProblem::{Odd, Wrong};
 use super::{

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use packmaster_core::admin::secrets::redact_set_argument;
+use packmaster_core::admin::render::secrets::redact_set_argument;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use toml::de::{DeTable, Deserializer};

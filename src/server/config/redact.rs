@@ -1,6 +1,6 @@
 //! The configuration as it may be shown to others (`ctl support`).
 
-use packmaster_core::admin::secrets::{
+use packmaster_core::admin::render::secrets::{
     HOOK_TABLE_NAME, LEFT_OUT, NON_SECRET_KEYS, redact_set_argument,
 };
 use toml::{Table, Value};

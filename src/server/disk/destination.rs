@@ -4,7 +4,7 @@ use std::path::Path;
 
 use crate::system::parent;
 use anyhow::{Result, bail};
-use packmaster_core::admin::shell::quoted;
+use packmaster_core::admin::render::shell::quoted;
 
 /// Refuses a path that cannot be the name of a new file.
 pub fn check_new_file_path(path: &Path) -> Result<()> {

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use packmaster_core::admin::sentences::is_node_starting;
-use packmaster_core::admin::shell::printable;
+use packmaster_core::admin::model::sentences::is_node_starting;
+use packmaster_core::admin::render::shell::printable;
 use packmaster_core::delays::SYNC_MS_MAX;
 use packmaster_proto::admin::ADMIN_BYTES_MAX;
 use packmaster_proto::entry::request::Kind;

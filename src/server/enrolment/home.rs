@@ -14,8 +14,8 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use packmaster_core::admin::authority::{CA_DIRECTORY_NAME, CONFIG_FILE_NAME};
-use packmaster_core::admin::shell::quoted;
+use packmaster_core::admin::render::shell::quoted;
+use packmaster_core::admin::status::authority::{CA_DIRECTORY_NAME, CONFIG_FILE_NAME};
 use packmaster_core::next_step;
 use packmaster_core::storage::{reserve, whole};
 use serde::de::DeserializeOwned;

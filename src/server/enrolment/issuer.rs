@@ -10,9 +10,9 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use data_encoding::HEXLOWER;
-use packmaster_core::admin::authority::AuthorityStatus;
 use packmaster_core::admin::model::{NodeStatus, Status};
-use packmaster_core::admin::shell::quoted;
+use packmaster_core::admin::render::shell::quoted;
+use packmaster_core::admin::status::authority::AuthorityStatus;
 use packmaster_proto::entry::{self, Invite, Redeem, Reply, Token};
 use serde::{Deserialize, Serialize};
 

@@ -8,8 +8,8 @@ use std::sync::Mutex;
 
 use data_encoding::HEXLOWER;
 use packmaster_core::admin::model::{NodeStatus, Status};
+use packmaster_core::admin::render::shell::quoted;
 use packmaster_core::admin::rfc3339;
-use packmaster_core::admin::shell::quoted;
 use serde::{Deserialize, Serialize};
 
 use super::home::{EnrolmentDirectory, read_json, write_json};

@@ -7,8 +7,8 @@
 
 use std::collections::BTreeSet;
 
-use packmaster_core::admin::authority::predates_ca_key_sharing;
 use packmaster_core::admin::model::{NodeStatus, Status};
+use packmaster_core::admin::status::authority::predates_ca_key_sharing;
 
 use super::ledger::{EnrolmentLedger, Invitation};
 
@@ -54,7 +54,7 @@ impl EnrolmentLedger {
 mod tests {
     use std::collections::HashSet;
 
-    use packmaster_core::admin::authority::AuthorityStatus;
+    use packmaster_core::admin::status::authority::AuthorityStatus;
     use packmaster_core::admin::{status, testing};
 
     use super::*;

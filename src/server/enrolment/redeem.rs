@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use data_encoding::HEXLOWER;
-use packmaster_core::admin::shell::quoted;
+use packmaster_core::admin::render::shell::quoted;
 use packmaster_core::datadir::rescue::known_state;
 use packmaster_proto::entry::request::Kind;
 use packmaster_proto::entry::{Redeem, Reply, Token};

@@ -7,7 +7,7 @@ use std::path::absolute;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use packmaster_core::admin::certificate::EXPIRES_SOON_DAYS;
+use packmaster_core::admin::status::certificate::EXPIRES_SOON_DAYS;
 use packmaster_core::node::io::Input;
 use packmaster_proto::control::CertificateReport;
 use slog::{Logger, error, info, warn};

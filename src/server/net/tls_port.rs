@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use packmaster_core::admin::certificate::EXPIRES_SOON_DAYS;
+use packmaster_core::admin::status::certificate::EXPIRES_SOON_DAYS;
 use slog::{Logger, error, info, o, warn};
 use tokio::net::TcpStream;
 use tokio::signal::unix::{Signal, SignalKind, signal};

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::{self, ExitCode};
 use std::sync::Arc;
 
-use packmaster_core::admin::sentences::reports_removal;
-use packmaster_core::admin::shell::quoted;
+use packmaster_core::admin::model::sentences::reports_removal;
+use packmaster_core::admin::render::shell::quoted;
 use packmaster_core::node::io::Input;
 use packmaster_core::node::{StartError, take_file_if_untouched};
 use packmaster_core::raft::{RaftLog, RaftLogError};

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::{Result, bail, ensure};
-use packmaster_core::admin::shell::{printable, quoted};
+use packmaster_core::admin::render::shell::{printable, quoted};
 use slog::{Discard, Logger, o};
 
 use super::command::{FormationRule, begin, load_transport_security};

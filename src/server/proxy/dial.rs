@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
 use packmaster_core::admin::model::STARTING_REFUSAL;
-use packmaster_core::admin::shell::printable;
+use packmaster_core::admin::render::shell::printable;
 use packmaster_core::versions;
 use packmaster_proto::control::{Hello, Lane};
 use slog::{Logger, info, warn};

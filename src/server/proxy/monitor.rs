@@ -13,7 +13,7 @@ use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse;
 use axum::routing::get;
-use packmaster_core::admin::shell::printable;
+use packmaster_core::admin::render::shell::printable;
 use packmaster_core::durus::LostSnapshots;
 use packmaster_core::proxy::{FullStatus, Status, StatusWithSnapshots, SyncStatus};
 use packmaster_core::types::BootId;

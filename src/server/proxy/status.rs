@@ -5,10 +5,10 @@ use std::os::unix::net::UnixStream;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use packmaster_core::admin::proxies::clients;
 use packmaster_core::admin::render::bytes;
-use packmaster_core::admin::shell::{printable, quoted};
-use packmaster_core::admin::wrap;
+use packmaster_core::admin::render::shell::{printable, quoted};
+use packmaster_core::admin::render::wrap;
+use packmaster_core::admin::status::proxies::clients;
 use packmaster_core::next_step::{self, ctl};
 use packmaster_core::proxy::{CacheStatus, NodeStatus};
 

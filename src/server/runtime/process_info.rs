@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use packmaster_core::admin::secrets::redact_set_argument;
+use packmaster_core::admin::render::secrets::redact_set_argument;
 use packmaster_proto::control::container::Manager;
 use packmaster_proto::control::{Container, Process};
 use rustix::process::{geteuid, getpid, getppid};

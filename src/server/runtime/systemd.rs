@@ -15,7 +15,7 @@ use std::sync::Mutex;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::Duration;
 
-use packmaster_core::admin::readiness::{ReadinessFailure, is_ready};
+use packmaster_core::admin::status::readiness::{ReadinessFailure, is_ready};
 use packmaster_core::delays::CUT_OFF_MS;
 use sd_notify::NotifyState::{self, Custom, Ready, Status, Stopping};
 use tokio::sync::oneshot;

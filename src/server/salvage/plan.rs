@@ -7,9 +7,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use packmaster_core::admin::listings::top::class_of;
+use packmaster_core::admin::render::shell::printable;
 use packmaster_core::admin::rfc3339;
-use packmaster_core::admin::shell::printable;
-use packmaster_core::admin::top::class_of;
 use packmaster_core::shelf::{OidMap, ShelfError, refs};
 use packmaster_core::storage::DiskError;
 use packmaster_core::storage::task::generation_of;

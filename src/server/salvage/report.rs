@@ -2,7 +2,7 @@
 
 use std::fmt::{self, Write};
 
-use packmaster_core::admin::shell::printable;
+use packmaster_core::admin::render::shell::printable;
 use serde::{Deserialize, Serialize};
 
 /// The text shows at most this many damaged places, affected objects, and objects that may be affected.

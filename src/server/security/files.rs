@@ -6,10 +6,10 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use packmaster_core::admin::certificate::{EXPIRES_SOON_DAYS, days_left, expiry_text};
+use packmaster_core::admin::status::certificate::{EXPIRES_SOON_DAYS, days_left, expiry_text};
 use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 
-use packmaster_core::admin::shell::quoted;
+use packmaster_core::admin::render::shell::quoted;
 use rustls::CertificateError::{ExpiredContext, NotValidYetContext, Revoked};
 use rustls::Error::InvalidCertificate;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use packmaster_core::admin::shell::printable;
+use packmaster_core::admin::render::shell::printable;
 use packmaster_core::control::ARCHIVE;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::plan_restore::State;

@@ -6,8 +6,8 @@ use rustls::AlertDescription as Alert;
 use rustls::{CertRevocationListError, CertificateError, Error, OtherError};
 
 use super::verify::WrongName;
-use packmaster_core::admin::maintenance::rfc3339_whole_seconds;
-use packmaster_core::admin::sentences::{CERTIFICATE_REFUSED, REFUSED_AS_EXPIRED};
+use packmaster_core::admin::model::sentences::{CERTIFICATE_REFUSED, REFUSED_AS_EXPIRED};
+use packmaster_core::admin::status::maintenance::rfc3339_whole_seconds;
 use packmaster_proto::control::OddityKind;
 
 /// Explains the error if it is a TLS error; otherwise None. "It" in the text is the other side.

@@ -14,7 +14,7 @@ use axum::http::{StatusCode, header::CONTENT_TYPE};
 use axum::response::{Html, IntoResponse, Response};
 use axum::routing::MethodRouter;
 use packmaster_core::admin::model::{Status, StatusReport};
-use packmaster_core::admin::readiness::{
+use packmaster_core::admin::status::readiness::{
     Judgement, check_is_slave, check_own_health, is_master, is_ready,
 };
 use packmaster_core::delays::{CUT_OFF_MS, SWITCH_PATIENCE_MS};

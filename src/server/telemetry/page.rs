@@ -10,11 +10,11 @@ mod nodes;
 mod packs;
 
 use maud::{DOCTYPE, Markup, html};
-use packmaster_core::admin::config::ConfigListing;
-use packmaster_core::admin::glance::data_safety_text;
-use packmaster_core::admin::history::History;
+use packmaster_core::admin::listings::config::ConfigListing;
+use packmaster_core::admin::listings::history::History;
 use packmaster_core::admin::model::{Status, StatusReport, Verdict};
-use packmaster_core::admin::proxies::clients;
+use packmaster_core::admin::render::glance::data_safety_text;
+use packmaster_core::admin::status::proxies::clients;
 use packmaster_core::next_step::NextStep;
 use packmaster_core::replication::quorum::Durability;
 

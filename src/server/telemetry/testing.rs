@@ -3,9 +3,10 @@
 use std::io::{self, Write};
 use std::sync::{Arc, Mutex};
 
+use packmaster_core::admin::listings::config;
 pub use packmaster_core::admin::testing::view;
 use packmaster_core::admin::view::ClusterView;
-use packmaster_core::admin::{config, data_reply, history_reply, status_reply};
+use packmaster_core::admin::{data_reply, history_reply, status_reply};
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminReply, AdminRequest};
 use slog::{Drain, Logger};

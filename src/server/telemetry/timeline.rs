@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use packmaster_core::admin::model::words::NodeRole;
 use packmaster_core::admin::model::{Status, Verdict};
-use packmaster_core::admin::words::NodeRole;
 
 pub const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 pub const RETENTION_US: u64 = 3_600_000_000;

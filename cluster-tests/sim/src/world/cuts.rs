@@ -1,7 +1,7 @@
 //! A load balancer polls all nodes, first during a pack and then while some are cut off. The run has no other faults.
 
 use packmaster_core::admin::model::Status;
-use packmaster_core::admin::readiness::{Judgement, check_own_health, is_master, is_ready};
+use packmaster_core::admin::status::readiness::{Judgement, check_own_health, is_master, is_ready};
 use packmaster_core::delays::SWITCH_PATIENCE_MS;
 use packmaster_proto::admin;
 use packmaster_proto::admin::AdminReply;

@@ -4,7 +4,7 @@
 use std::ops::Range;
 
 use packmaster_core::admin::model::Verdict;
-use packmaster_core::admin::readiness::is_ready;
+use packmaster_core::admin::status::readiness::is_ready;
 use packmaster_core::delays::STALL_MS_MAX;
 use packmaster_proto::control::{Beat, Lane};
 

@@ -12,7 +12,7 @@ use std::path::Path;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use packmaster_core::admin::generations::GenerationListing;
+use packmaster_core::admin::listings::generations::GenerationListing;
 use packmaster_core::admin::model::{DiskStatus, NodeStatus, Status};
 use packmaster_core::datadir::identity;
 use packmaster_core::delays::FREE_SPACE_EVERY_MS;

@@ -5,9 +5,9 @@
 
 use std::time::{Duration, Instant};
 
+use packmaster_core::admin::model::sentences::is_leader_busy;
+use packmaster_core::admin::model::words::NodeRole;
 use packmaster_core::admin::model::{NEW_DISK_STATE, NodeStatus};
-use packmaster_core::admin::sentences::is_leader_busy;
-use packmaster_core::admin::words::NodeRole;
 use packmaster_proto::admin::admin_request::Verb as Request;
 use packmaster_proto::admin::{AdminReply, TryAgain};
 use packmaster_server::errln;

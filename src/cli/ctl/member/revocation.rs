@@ -4,9 +4,9 @@
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use packmaster_core::admin::authority::{AuthorityStatus, running_holders};
 use packmaster_core::admin::model::{NodeStatus, Status};
-use packmaster_core::admin::shell::quoted;
+use packmaster_core::admin::render::shell::quoted;
+use packmaster_core::admin::status::authority::{AuthorityStatus, running_holders};
 use packmaster_server::security::{revoke_removed_member, revoke_replaced_disk_cert};
 
 use crate::client::Client;

@@ -6,11 +6,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::ensure;
+use packmaster_core::admin::model::sentences::refusal_code;
+use packmaster_core::admin::model::words::NodeRole;
 use packmaster_core::admin::model::{NodeStatus, Status};
+use packmaster_core::admin::render::shell::{printable, quoted};
 use packmaster_core::admin::rfc3339;
-use packmaster_core::admin::sentences::refusal_code;
-use packmaster_core::admin::shell::{printable, quoted};
-use packmaster_core::admin::words::NodeRole;
 use packmaster_core::replica::Provenance;
 use packmaster_core::shelf::{Moment, Scan};
 use packmaster_core::types::Chain;

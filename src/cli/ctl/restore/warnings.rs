@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use indicatif::HumanBytes;
 use packmaster_core::admin::model::Status;
-use packmaster_core::admin::shell::printable;
+use packmaster_core::admin::render::shell::printable;
 use packmaster_core::disk_space;
 use packmaster_core::replica::{Provenance, seal_of};
 use packmaster_core::storage::DiskFile;

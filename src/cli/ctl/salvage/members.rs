@@ -3,8 +3,8 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use packmaster_core::admin::model::words::NodeRole;
 use packmaster_core::admin::model::{NodeStatus, Status};
-use packmaster_core::admin::words::NodeRole;
 use packmaster_core::control::disk_uuid_after_rescue;
 use packmaster_core::replication::quorum::majority;
 use packmaster_core::types::NodeId;

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
-use packmaster_core::admin::top::class_of;
+use packmaster_core::admin::listings::top::class_of;
 use packmaster_core::pack::layout::ObjectLocations;
 use packmaster_core::shelf::refs;
 use packmaster_core::types::Oid;

@@ -2,11 +2,12 @@
 
 use std::time::SystemTime;
 
-use packmaster_core::admin::history::Decision;
+use packmaster_core::admin::listings::history::Decision;
 use packmaster_core::admin::model::{Status, StatusReport, Verdict};
+use packmaster_core::admin::render;
+use packmaster_core::admin::render::shell::printable;
 use packmaster_core::admin::render::{format_ms_whole, milliseconds, shorten};
-use packmaster_core::admin::shell::printable;
-use packmaster_core::admin::{glance, render, wrap};
+use packmaster_core::admin::render::{glance, wrap};
 use ratatui::Frame;
 use ratatui::layout::Constraint::{Fill, Length};
 use ratatui::layout::{Layout, Rect};

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
+use packmaster_core::admin::model::words::NodeRole;
 use packmaster_core::admin::model::{NodeStatus, Status, Verdict};
-use packmaster_core::admin::words::NodeRole;
 use packmaster_core::control::Role;
 use packmaster_core::node::{Action, Core, Input, Setup, Timing, start};
 use packmaster_core::raft::asks_for_vote;

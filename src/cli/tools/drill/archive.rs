@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use packmaster_core::admin::model::Status;
-use packmaster_core::admin::shell::quoted;
+use packmaster_core::admin::render::shell::quoted;
 use packmaster_core::control::{ARCHIVE_URL, check_setting};
 use packmaster_server::archive::{ArchiveEncryptionKeys, open};
 

@@ -2,7 +2,7 @@
 
 use comfy_table::CellAlignment;
 use packmaster_core::admin::render::plain_table;
-use packmaster_core::admin::wrap::paragraph;
+use packmaster_core::admin::render::wrap::paragraph;
 use serde::Serialize;
 
 use super::check::ClientStatistics;

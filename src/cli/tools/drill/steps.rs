@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use packmaster_core::admin::model::Status;
 use packmaster_core::admin::render::bytes;
-use packmaster_core::admin::shell::quoted;
+use packmaster_core::admin::render::shell::quoted;
 
 use self::AllowedClientImpact::{Commits, Connections, OnlyCommits, Pause};
 use super::archive::{self, ArchiveLocations};

@@ -9,7 +9,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use packmaster_core::admin::sentences::reports_removal;
+use packmaster_core::admin::model::sentences::reports_removal;
 use packmaster_server::config::{RawConfig, RawMember, RawTls};
 use packmaster_server::errln;
 use packmaster_server::runtime::process_info::{IN_PLAYGROUND, PLAYGROUND_RESTARTS};

@@ -1,7 +1,7 @@
 //! The texts of the playground.
 
 use packmaster_core::admin::model::Status;
-use packmaster_core::admin::shell::quoted;
+use packmaster_core::admin::render::shell::quoted;
 use serde_json::json;
 
 use super::nodes::{CLUSTER_NAME, Node, NodePlan};

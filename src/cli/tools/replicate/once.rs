@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use packmaster_core::admin::shell::quoted;
+use packmaster_core::admin::render::shell::quoted;
 use packmaster_core::next_step;
 use packmaster_core::replica::{
     Replica, ReplicaError, Report, SharedSource, SourceError, UpdateMethod, file_at, locked,

@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes};
 use packmaster_core::admin::model::Status;
-use packmaster_core::admin::sentences::refusal_code;
-use packmaster_core::admin::shell::quoted;
+use packmaster_core::admin::model::sentences::refusal_code;
+use packmaster_core::admin::render::shell::quoted;
 use packmaster_core::replica::{FileOffer, Provenance, Source, SourceError};
 use packmaster_core::types::Chain;
 use packmaster_proto::admin::admin_request::Verb;

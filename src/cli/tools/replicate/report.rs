@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use indicatif::{HumanBytes, HumanDuration};
+use packmaster_core::admin::render::shell::printable;
 use packmaster_core::admin::rfc3339;
-use packmaster_core::admin::shell::printable;
 use packmaster_core::replica::{Provenance, Report, UpdateMethod};
 use packmaster_server::errln;
 use packmaster_server::system::wall_us;

@@ -178,7 +178,7 @@ fn fetch_admin_certificate(home: &EnrolmentDirectory, token: &Token) -> Result<(
     }
     let role = role_name(token.role());
     errln!("{} is {role} of {}. To use `packmaster ctl`, run:", token.name, token.cluster);
-    let nodes = packmaster_core::admin::shell::quoted(&home.metadata()?.nodes.join(","));
+    let nodes = packmaster_core::admin::render::shell::quoted(&home.metadata()?.nodes.join(","));
     outln!("export PACKMASTER_TLS={} PACKMASTER_NODES={nodes}", quoted_path(&home.tls()));
     Ok(())
 }

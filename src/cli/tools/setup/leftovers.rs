@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result};
-use packmaster_core::admin::shell::{printable, quoted};
+use packmaster_core::admin::render::shell::{printable, quoted};
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use serde::{Deserialize, Serialize};
 

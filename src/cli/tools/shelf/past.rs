@@ -149,7 +149,7 @@ pub fn parse_oid(text: &str) -> Result<u64> {
 /// The class in a record's first pickle, such as "durus.persistent_dict.PersistentDict".
 pub fn class_name(record: &[u8]) -> Result<String> {
     record.get(12..).context("the record has no data")?;
-    Ok(packmaster_core::admin::top::class_of(record).unwrap_or_else(|| "?".to_owned()))
+    Ok(packmaster_core::admin::listings::top::class_of(record).unwrap_or_else(|| "?".to_owned()))
 }
 
 #[cfg(test)]

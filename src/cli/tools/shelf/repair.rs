@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow, bail};
-use packmaster_core::admin::shell::quoted;
+use packmaster_core::admin::render::shell::quoted;
 use packmaster_core::next_step;
 use packmaster_core::shelf::reconstruct::MergeOutcome;
 use packmaster_core::shelf::{self, Repaired, ShelfError, TornTail, reconstruct};

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use indicatif::ProgressBar;
+use packmaster_core::admin::render::shell::quoted;
 use packmaster_core::admin::rfc3339;
-use packmaster_core::admin::shell::quoted;
 use packmaster_core::next_step;
 use packmaster_core::shelf::{
     OffsetMap, Scan, ScanItem, ScanResult, Shelf, ShelfError, TornTail, announced_len,

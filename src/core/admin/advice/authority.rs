@@ -3,12 +3,12 @@
 use packmaster_proto::control::OddityKind;
 
 use super::{Advice, NodeLocation};
-use crate::admin::authority::{
+use crate::admin::model::{NodeStatus, Status};
+use crate::admin::status::authority::{
     AuthorityStatus, CLOCKS_APART_S_MIN, clock_readings, predates_ca_key_sharing, report,
     running_holders, skewed_clock_readings,
 };
-use crate::admin::maintenance::rfc3339_whole_seconds;
-use crate::admin::model::{NodeStatus, Status};
+use crate::admin::status::maintenance::rfc3339_whole_seconds;
 use crate::admin::view::ClusterView;
 use crate::types::NodeId;
 

@@ -6,8 +6,8 @@ use packmaster_proto::control::container::Manager;
 use packmaster_proto::control::{Member, Process};
 
 use super::NodeLocation;
-use crate::admin::authority::CONFIG_FILE_NAME;
-use crate::admin::secrets::{LEFT_OUT, redact_set_argument};
+use crate::admin::render::secrets::{LEFT_OUT, redact_set_argument};
+use crate::admin::status::authority::CONFIG_FILE_NAME;
 use crate::admin::view::ClusterView;
 use crate::next_step::{NextStep, quoted, run};
 use crate::storage::task::CURRENT;

@@ -3,9 +3,9 @@
 use packmaster_proto::control::{Beat, Member, QuarantineCause};
 
 use super::{Advice, NodeLocation};
+use crate::admin::model::words::NodeRole;
 use crate::admin::model::{NodeStatus, Status};
 use crate::admin::view::ClusterView;
-use crate::admin::words::NodeRole;
 use crate::control::is_successor;
 use crate::policy::eligible;
 use crate::policy::quorums::{self, VoterCounts};

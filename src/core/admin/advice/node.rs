@@ -4,9 +4,9 @@ use packmaster_proto::control::{Member, OddityKind, QuarantineCause};
 
 use super::lost::{self, is_first_cluster_start, is_replaced_by_rescue, others_suffice};
 use super::{Advice, NodeLocation, signs};
-use crate::admin::certificate::expiry_text;
 use crate::admin::model::{CertificateStatus, NodeStatus};
 use crate::admin::problems::space;
+use crate::admin::status::certificate::expiry_text;
 use crate::admin::view::ClusterView;
 use crate::policy::disk_space;
 use crate::types::{NodeId, bytes_text};

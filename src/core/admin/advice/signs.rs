@@ -3,8 +3,8 @@
 use packmaster_proto::control::OddityKind;
 
 use super::{Advice, NodeLocation};
+use crate::admin::model::sentences::without_pack_id;
 use crate::admin::model::{NodeAnomalyStatus, NodeStatus, Status};
-use crate::admin::sentences::without_pack_id;
 use crate::admin::view::ClusterView;
 use crate::control::{AUTOMATIC, DecisionKind, Settings};
 use crate::policy::patience::PACK_INTERRUPTIONS_ALARM_AT;

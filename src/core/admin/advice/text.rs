@@ -3,7 +3,7 @@
 use std::fmt;
 
 use super::Advice;
-use crate::admin::certificate::expiry_text;
+use crate::admin::status::certificate::expiry_text;
 use crate::next_step::{NextStep, ctl, quoted, run};
 
 const CA_HOST: &str = "the host that has the CA directory (certs)";

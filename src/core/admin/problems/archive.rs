@@ -1,7 +1,7 @@
 //! The archive and backups. The limits are those of the alerts in `deploy/monitoring/alerts.yml`.
 
 use super::{Facts, Finding, advise_log};
-use crate::admin::backups::{ArchiveStatus, age, newest_archive_report};
+use crate::admin::status::backups::{ArchiveStatus, age, newest_archive_report};
 use crate::control::ARCHIVE_URL;
 use crate::next_step::{NextStep, ctl, quoted, run};
 

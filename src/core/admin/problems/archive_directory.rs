@@ -5,7 +5,7 @@ use std::path::Path;
 use packmaster_proto::control::{ArchiveDirectory, DirectoryAccess, NodeReport};
 
 use super::{Facts, Finding};
-use crate::admin::backups::newest_archive_report;
+use crate::admin::status::backups::newest_archive_report;
 use crate::admin::view::ClusterView;
 use crate::control::ARCHIVE_URL;
 use crate::next_step::{ctl, quoted, run};

@@ -1,7 +1,7 @@
 //! A backup for which there was no disk space.
 
 use super::{Facts, Finding};
-use crate::admin::backups::{age, last_backup_wall_us};
+use crate::admin::status::backups::{age, last_backup_wall_us};
 use crate::next_step::ctl;
 
 pub(super) fn find_refused_backup(facts: &Facts<'_>) -> Vec<Finding> {

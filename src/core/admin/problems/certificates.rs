@@ -2,9 +2,9 @@
 
 use super::{Facts, Finding, advise_log};
 use crate::admin::advice::Advice;
-use crate::admin::authority::{running_holders, skewed_clock_readings};
-use crate::admin::certificate::expiry_text;
 use crate::admin::model::NodeStatus;
+use crate::admin::status::authority::{running_holders, skewed_clock_readings};
+use crate::admin::status::certificate::expiry_text;
 use crate::next_step::{NextStep, ctl};
 
 fn show_holders() -> NextStep {

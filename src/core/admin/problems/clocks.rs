@@ -2,7 +2,7 @@
 
 use super::{Facts, Finding};
 use crate::admin::advice::Advice;
-use crate::admin::maintenance::rfc3339_whole_seconds;
+use crate::admin::status::maintenance::rfc3339_whole_seconds;
 use crate::clock::CLOCK_SKEW_US_MAX;
 use crate::next_step::run;
 

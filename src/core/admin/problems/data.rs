@@ -5,8 +5,8 @@ use packmaster_proto::control::Imported;
 use super::nodes::findings_per_member;
 use super::{Facts, Finding, advise_log};
 use crate::admin::advice::Advice;
+use crate::admin::listings::past::pre_restore_files_to_keep;
 use crate::admin::model::NodeStatus;
-use crate::admin::past::pre_restore_files_to_keep;
 use crate::next_step::{ctl, quoted, run};
 
 /// Nobody can undo a loss, so it is a problem for this long. The alert `PackmasterTransactionsLost` lasts as long.

@@ -4,7 +4,7 @@ use super::{Facts, Finding};
 use crate::admin::advice::{Advice, NodeLocation};
 use crate::admin::model::Status;
 use crate::admin::render;
-use crate::admin::summary::refused_commits_text;
+use crate::admin::status::summary::refused_commits_text;
 use crate::next_step::ctl;
 use crate::policy::commit_space;
 use crate::policy::disk_space::FREE_BYTES_MIN;

@@ -4,8 +4,8 @@ use packmaster_proto::control::TurnStall;
 
 use super::{Facts, Finding};
 use crate::admin::advice::{Advice, advise_on_endless_pack};
-use crate::admin::glance::recent_latency_ms;
 use crate::admin::model::NodeStatus;
+use crate::admin::render::glance::recent_latency_ms;
 use crate::admin::render::{format_ms_whole, milliseconds};
 use crate::next_step::ctl;
 

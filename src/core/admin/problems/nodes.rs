@@ -2,10 +2,10 @@
 
 use super::{Facts, Finding, advise_log};
 use crate::admin::advice::Advice;
+use crate::admin::model::words::NodeRole;
 use crate::admin::model::{NodeStatus, Verdict};
-use crate::admin::safety::{self, DegradedReason};
-use crate::admin::summary::degraded_reason_text;
-use crate::admin::words::NodeRole;
+use crate::admin::status::safety::{self, DegradedReason};
+use crate::admin::status::summary::degraded_reason_text;
 use crate::types::NodeId;
 
 pub(super) fn find_cluster_unavailable(facts: &Facts<'_>) -> Vec<Finding> {

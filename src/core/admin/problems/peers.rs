@@ -6,8 +6,8 @@ use packmaster_proto::control::OddityKind;
 
 use super::{Facts, Finding, advise_log};
 use crate::admin::advice::{Advice, TWIN_SEEN_S_MAX, advise_stop_twin};
-use crate::admin::authority;
 use crate::admin::model::{NodeAnomalyStatus, NodeStatus, Status};
+use crate::admin::status::authority;
 use crate::next_step::run;
 use crate::types::NodeId;
 

@@ -4,9 +4,9 @@ use packmaster_proto::control::{Beat, Member, RetentionClass};
 
 use super::{Facts, Finding};
 use crate::admin::advice::{Advice, NodeLocation};
-use crate::admin::generations::oldest_state_if_history_is_short;
-use crate::admin::maintenance::rfc3339_whole_seconds;
+use crate::admin::listings::generations::oldest_state_if_history_is_short;
 use crate::admin::render::{bytes, format_ms_whole};
+use crate::admin::status::maintenance::rfc3339_whole_seconds;
 use crate::admin::view::ClusterView;
 use crate::control::{ARCHIVE_URL, LOW_SPACE_LEVEL, PACK_ON_LOW_SPACE, State};
 use crate::next_step::{NextStep, ctl};

@@ -1,9 +1,9 @@
 //! The output of `ctl history`.
 
 use super::{OUTPUT_COLUMNS, milliseconds, shorten};
-use crate::admin::history::{Decision, History};
-use crate::admin::shell::printable;
-use crate::admin::wrap;
+use crate::admin::listings::history::{Decision, History};
+use crate::admin::render::shell::printable;
+use crate::admin::render::wrap;
 use crate::control::AUTOMATIC;
 
 /// Longest reason in the history on a terminal, in characters: about two lines. `--explain` shows it in full.

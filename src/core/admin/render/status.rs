@@ -3,14 +3,14 @@
 use comfy_table::{Attribute, Cell, Color, ColumnConstraint, Table, TableComponent};
 
 use super::{OUTPUT_COLUMNS, bytes, plain_table, shorten};
-use crate::admin::backups::age;
+use crate::admin::model::words::NodeRole;
 use crate::admin::model::{
     NodePackProgress, NodeStatus, PackStatus, Status, StatusReport, Verdict,
 };
 use crate::admin::problems::Problem;
-use crate::admin::shell::printable;
-use crate::admin::words::NodeRole;
-use crate::admin::{glance, wrap};
+use crate::admin::render::shell::printable;
+use crate::admin::render::{glance, wrap};
+use crate::admin::status::backups::age;
 use crate::replication::quorum::Durability;
 
 /// Longest phase in the table of a pack, in characters, since failures have long reasons.

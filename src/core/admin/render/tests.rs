@@ -1,11 +1,11 @@
 use super::*;
-use crate::admin::glance;
-use crate::admin::history::{Decision, History};
+use crate::admin::listings::history::{Decision, History};
+use crate::admin::model::sentences::report_of_older_node;
 use crate::admin::model::{
     ElectionPhaseStatus, GenerationStatus, IfMasterDied, NodeAnomalyStatus, NodePackProgress,
     NodeStatus, PackStatus, PassedOverCandidate, Status, Verdict,
 };
-use crate::admin::sentences::report_of_older_node;
+use crate::admin::render::glance;
 
 /// The status with its broken lines joined. Each of them must fit.
 fn status(told: &Status) -> String {
@@ -237,7 +237,7 @@ fn a_pack_has_a_line_and_a_row_for_each_node() {
 fn garbage_and_files_kept_for_others_are_shown() {
     let mut told = three();
     told.nodes[0].disk.garbage_bytes = 630;
-    told.held_back = Some(crate::admin::generations::RetainedFiles {
+    told.held_back = Some(crate::admin::listings::generations::RetainedFiles {
         by: vec!["n2".into(), "n3".into()],
         generations: 2,
         bytes: 3 << 20,

@@ -10,7 +10,7 @@ use packmaster_proto::control::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::admin::sentences::REMOVED;
+use crate::admin::model::sentences::REMOVED;
 use crate::control::{AUTOMATIC, Member, PROVISIONAL_ID_MIN};
 use crate::delays::NEWCOMER_MS;
 use crate::node::state::{Action, Context, consensus, peers, voter};

@@ -16,7 +16,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Error, Result, anyhow, bail, ensure};
-use packmaster_core::admin::generations::GenerationListing;
+use packmaster_core::admin::listings::generations::GenerationListing;
 use packmaster_core::control::{ARCHIVE_URL, Settings};
 use packmaster_core::delays::ARCHIVE_FAILED_MS;
 use packmaster_core::disk_space;

@@ -9,7 +9,7 @@ mod attempt;
 use std::time::Duration;
 
 use packmaster_core::admin::events::{Event, EventDetector};
-use packmaster_core::admin::history::History;
+use packmaster_core::admin::listings::history::History;
 use packmaster_core::admin::model::Status;
 use packmaster_core::control::AUTOMATIC;
 use packmaster_proto::admin::admin_request::Verb;

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
 use packmaster_core::admin::data_reply;
-use packmaster_core::admin::top::ActivityWithTurns;
+use packmaster_core::admin::listings::top::ActivityWithTurns;
 use packmaster_core::node::Input;
 use packmaster_core::types::ConnId;
 use packmaster_proto::admin::admin_request::Verb;

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use packmaster_core::admin::shell::quoted;
+use packmaster_core::admin::render::shell::quoted;
 use packmaster_core::delays::{CREATE_CLUSTER_AFTER_MS, INDEX_EVERY_MS};
 use packmaster_core::durus::{INVALIDATIONS_AT_ONCE, LARGE_COMMIT_BYTES};
 use packmaster_core::node::io::SMALL_COMMIT_BYTES_MAX;

@@ -9,7 +9,7 @@ use std::fs;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use packmaster_core::admin::shell::quoted;
+use packmaster_core::admin::render::shell::quoted;
 use packmaster_core::datadir::identity;
 use packmaster_core::storage::task::{CURRENT, FIRST};
 use packmaster_core::storage::whole;

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use packmaster_core::admin::shell::printable;
+use packmaster_core::admin::render::shell::printable;
 use packmaster_core::types::{BootId, NodeId};
 use packmaster_core::versions::{self, NoSharedProtocol};
 use packmaster_proto::control::{self, Hello, Lane};

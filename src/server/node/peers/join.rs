@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use packmaster_core::admin::model::STARTING_REFUSAL;
-use packmaster_core::admin::shell::{printable, quoted};
+use packmaster_core::admin::render::shell::{printable, quoted};
 use packmaster_core::control::{MEMBERS_MAX, PROVISIONAL_ID_MIN, Role};
 use packmaster_core::datadir::founders::has_usable_raft_log;
 use packmaster_core::datadir::rescue;

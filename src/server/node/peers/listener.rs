@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use packmaster_core::admin::shell::{printable, quoted};
+use packmaster_core::admin::render::shell::{printable, quoted};
 use packmaster_core::node::io::Input;
 use packmaster_core::versions;
 use packmaster_proto::control::{Hello, Lane};

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use clap::ValueEnum;
-use packmaster_core::admin::shell::printable;
+use packmaster_core::admin::render::shell::printable;
 use packmaster_core::versions;
 use packmaster_proto::control::{Hello, HostUser};
 use tokio::net::TcpStream;

@@ -1,12 +1,12 @@
 //! The metrics that come from the status: about this node, and what it knows of the cluster.
 
+use packmaster_core::admin::model::words::NodeRole;
 use packmaster_core::admin::model::{
     NodeAnomalyStatus, NodePackProgress, NodeStatus, RebaseStatus, Status, Verdict,
 };
-use packmaster_core::admin::words::NodeRole;
 use packmaster_proto::control::OddityKind;
 
-use packmaster_core::admin::backups::Backups;
+use packmaster_core::admin::status::backups::Backups;
 
 use super::Exposition;
 use crate::metrics;

@@ -1,7 +1,7 @@
 //! Elections and packs, each put together from its decisions in the history.
 
 use maud::{Markup, html};
-use packmaster_core::admin::history::{Decision, History};
+use packmaster_core::admin::listings::history::{Decision, History};
 use packmaster_core::admin::render::milliseconds;
 use packmaster_core::control::{AUTOMATIC, DecisionKind, Requester};
 

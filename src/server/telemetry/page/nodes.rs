@@ -1,9 +1,9 @@
 //! A card for each member, with its position as a picture.
 
 use maud::{Markup, html};
+use packmaster_core::admin::model::words::NodeRole;
 use packmaster_core::admin::model::{NodeStatus, Status};
 use packmaster_core::admin::render::bytes;
-use packmaster_core::admin::words::NodeRole;
 
 use super::{format_duration, format_with_commas, percent, render_fact};
 

@@ -1,6 +1,7 @@
 //! What the page says. `cluster-tests/monitoring` tests how it looks.
 
-use packmaster_core::admin::{config, history, status};
+use packmaster_core::admin::listings::{config, history};
+use packmaster_core::admin::status;
 use packmaster_proto::control::Decision;
 
 use super::*;

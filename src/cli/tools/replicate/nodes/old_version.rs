@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use packmaster_core::admin::model::words::NodeRole;
 use packmaster_core::admin::model::{Status, Verdict};
-use packmaster_core::admin::shell::quoted;
-use packmaster_core::admin::words::NodeRole;
+use packmaster_core::admin::render::shell::quoted;
 use packmaster_core::replica::{Origin, Provenance, Source, SourceError};
 use packmaster_server::security::Credentials;
 

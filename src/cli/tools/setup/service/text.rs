@@ -5,7 +5,7 @@ use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use packmaster_core::admin::config::ConfigListing;
+use packmaster_core::admin::listings::config::ConfigListing;
 use packmaster_core::control::ARCHIVE_URL;
 use packmaster_core::datadir::rescue::known_state;
 use packmaster_proto::admin::ConfigShow;

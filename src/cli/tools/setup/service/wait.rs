@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 use indicatif::{HumanBytes, ProgressBar};
 use packmaster_core::admin::model::Status;
-use packmaster_core::admin::shell::printable;
+use packmaster_core::admin::render::shell::printable;
 use packmaster_core::next_step::NextStep;
 use packmaster_server::proxy::local_proxies;
 use packmaster_server::runtime::systemd::StatusKind;

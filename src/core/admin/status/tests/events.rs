@@ -2,7 +2,7 @@ use packmaster_proto::control::Decision;
 
 use super::*;
 use crate::admin::events::EventDetector;
-use crate::admin::history::history;
+use crate::admin::listings::history::history;
 use crate::types::Now;
 
 fn at(ms: u64) -> Now {

@@ -1,7 +1,7 @@
 //! The advice of a status, as values.
 
 use super::*;
-use crate::admin::glance;
+use crate::admin::render::glance;
 
 /// n3 hangs. Each node runs as the unit with this name.
 fn hanging(units: [&str; 3]) -> ClusterView {

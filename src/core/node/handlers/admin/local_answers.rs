@@ -7,8 +7,9 @@ use packmaster_proto::admin::{AdminReply, AdminRequest};
 use packmaster_proto::control::{Beat, ControlState, OddityKind, PeerView};
 use prost::Message;
 
+use crate::admin::listings::{config, generations};
 use crate::admin::view::{ClusterView, LastBeat};
-use crate::admin::{config, data_reply, generations, history_reply, refusal, status_reply};
+use crate::admin::{data_reply, history_reply, refusal, status_reply};
 use crate::delays::NEWCOMER_MS;
 use crate::failover::health::PeerLiveness;
 use crate::node::state::members::{

@@ -6,7 +6,7 @@ use packmaster_proto::control::{Beat, NodeDrain, NodePause, Pause, PromoteSchedu
 
 use super::plan::{AdminRequestPlan, dry_run_command, member_named};
 use super::rejection::Rejection;
-use crate::admin::maintenance::rfc3339_whole_seconds;
+use crate::admin::status::maintenance::rfc3339_whole_seconds;
 use crate::control::Refusal;
 use crate::delays::IDLE_MS;
 use crate::failover::controller::check_successor_for_drain;

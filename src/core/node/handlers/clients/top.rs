@@ -8,7 +8,7 @@ use packmaster_proto::control::{CommitLatency, TurnStall};
 use packmaster_proto::proxy::Ping;
 use serde::{Deserialize, Serialize};
 
-use crate::admin::top::{
+use crate::admin::listings::top::{
     ActivityCounts, ActivityWithTurns, AwaitedClient, COUNT_MS_MAX, NodeActivityReport, ROWS_MAX,
     TopClient, TopObject, class_of,
 };

@@ -3,8 +3,8 @@
 //! A clock that is far ahead makes valid certificates look expired, and then no heartbeat passes that could show the
 //! difference. Without these readings, the status would take the members for lost.
 
-use packmaster_core::admin::authority::{CLOCKS_APART_S_MIN, clock_difference_text};
 use packmaster_core::admin::model::{NodeStatus, Status};
+use packmaster_core::admin::status::authority::{CLOCKS_APART_S_MIN, clock_difference_text};
 use packmaster_proto::control::ClockReading;
 use packmaster_proto::entry::ReadClock;
 use packmaster_proto::entry::node_request::Kind;

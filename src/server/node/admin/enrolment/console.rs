@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use packmaster_core::admin::model::Status;
-use packmaster_core::admin::readiness::{ReadinessFailure, is_ready};
-use packmaster_core::admin::shell::printable;
+use packmaster_core::admin::render::shell::printable;
+use packmaster_core::admin::status::readiness::{ReadinessFailure, is_ready};
 
 use crate::outln;
 

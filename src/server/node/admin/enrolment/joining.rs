@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
 use packmaster_core::admin::model::Status;
-use packmaster_core::admin::words::NodeRole;
+use packmaster_core::admin::model::words::NodeRole;
 use packmaster_proto::entry::request::Kind;
 use packmaster_proto::entry::{Admit, CallBack, node_request};
 use slog::{Logger, warn};

@@ -5,9 +5,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use packmaster_core::admin::authority::{KeyHandover, plan_ca_key_handover, running_holders};
 use packmaster_core::admin::model::{NodeStatus, Status};
 use packmaster_core::admin::refusal;
+use packmaster_core::admin::status::authority::{
+    KeyHandover, plan_ca_key_handover, running_holders,
+};
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminReply, AdminRequest, Outcome, RemoveMember, TryAgain};
 use packmaster_proto::entry::Order;

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use packmaster_core::admin::authority::{
+use packmaster_core::admin::model::{NodeStatus, Status};
+use packmaster_core::admin::render::shell::printable;
+use packmaster_core::admin::status::authority::{
     ca_key_loss_commands, predates_ca_key_sharing, running_holders,
 };
-use packmaster_core::admin::model::{NodeStatus, Status};
-use packmaster_core::admin::shell::printable;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminReply, AdminRequest, Outcome, SetMember};
 use packmaster_proto::control::MemberChange;

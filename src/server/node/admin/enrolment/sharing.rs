@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use packmaster_core::admin::authority::predates_ca_key_sharing;
 use packmaster_core::admin::model::{NodeStatus, Status};
-use packmaster_core::admin::shell::quoted;
+use packmaster_core::admin::render::shell::quoted;
+use packmaster_core::admin::status::authority::predates_ca_key_sharing;
 use packmaster_proto::entry::node_request::Kind;
 use packmaster_proto::entry::{Invite, List, Order, Reply, order};
 

@@ -6,7 +6,7 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use packmaster_core::admin::events::Event;
-use packmaster_core::admin::shell::printable;
+use packmaster_core::admin::render::shell::printable;
 use reqwest::redirect::Policy;
 use reqwest::{StatusCode, Url};
 use rustix::process::{Pid, Signal, kill_process_group};

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use anyhow::{Context, Result, bail, ensure};
-use packmaster_core::admin::sentences::STATE_TOO_OLD_PREFIX;
-use packmaster_core::admin::top::class_of;
+use packmaster_core::admin::listings::top::class_of;
+use packmaster_core::admin::model::sentences::STATE_TOO_OLD_PREFIX;
 use packmaster_core::pack::layout::ObjectLocations;
 use packmaster_core::replica::seal_of;
 use packmaster_core::shelf::{Moment, Scan, ScanItem};

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use packmaster_core::admin::shell::printable;
+use packmaster_core::admin::render::shell::printable;
 use packmaster_core::admin::{done_reply, refusal};
 use packmaster_core::node::io::Input;
 use packmaster_core::storage::checked::CheckedDisk;

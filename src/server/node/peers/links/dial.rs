@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use packmaster_core::admin::model::STARTING_REFUSAL;
-use packmaster_core::admin::shell;
+use packmaster_core::admin::render::shell;
 use packmaster_core::delays::CREATE_CLUSTER_AFTER_MS;
 use packmaster_core::node::io::Input;
 use packmaster_proto::control::{Hello, Lane, OddityKind};

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Instant;
 
-use packmaster_core::admin::shell::quoted;
+use packmaster_core::admin::render::shell::quoted;
 use packmaster_core::node::io::Input;
 use packmaster_core::types::NodeId;
 use packmaster_proto::control::{Hello, OddityKind};

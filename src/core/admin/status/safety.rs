@@ -9,8 +9,8 @@ use packmaster_proto::control::{Beat, FenceCommand, Member, Reason};
 use super::certificate::certificate;
 use super::durability;
 use super::lag::{compute_lag, reported_tip};
-use super::model::{IfMasterDied, PassedOverCandidate, Verdict};
-use super::view::ClusterView;
+use crate::admin::model::{IfMasterDied, PassedOverCandidate, Verdict};
+use crate::admin::view::ClusterView;
 use crate::control::Role;
 use crate::policy::eligible::{
     CandidateRank, IneligibleReason, best, check_electable, check_promotable, counts,
@@ -28,7 +28,7 @@ const LAG_BYTES_MAX: u64 = 32 << 20;
 
 /// Why a cluster that takes commits is not healthy.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum DegradedReason {
+pub(in crate::admin) enum DegradedReason {
     /// A voter is not in sync.
     NotInStep(NodeId),
     /// A voter or witness is in sync, but its disk is full or nearly full.
@@ -72,7 +72,7 @@ pub(super) fn health_verdict(view: &ClusterView) -> Verdict {
 }
 
 /// Everything that is wrong, the most important first.
-pub(super) fn degraded_reasons(view: &ClusterView) -> Vec<DegradedReason> {
+pub(in crate::admin) fn degraded_reasons(view: &ClusterView) -> Vec<DegradedReason> {
     let mut found = disk_space_degraded_reasons(view);
     for node in view.voters() {
         if !view.in_step(node) {

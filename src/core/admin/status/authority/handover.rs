@@ -1,9 +1,9 @@
 //! Decides what must happen to the CA key before a member is removed.
 
 use super::{AuthorityStatus, predates_ca_key_sharing, running_holders};
+use crate::admin::model::words::NodeRole;
 use crate::admin::model::{NodeStatus, Status};
-use crate::admin::shell::quoted;
-use crate::admin::words::NodeRole;
+use crate::admin::render::shell::quoted;
 
 /// What the removal of a member needs, so that the cluster keeps its CA key.
 #[derive(Debug, PartialEq)]

@@ -7,11 +7,11 @@ use packmaster_proto::control::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::backups::newest_archive_report;
-use super::maintenance::rfc3339_whole_seconds;
 use super::past::{pre_restore_files_to_keep, trusted_time_for_file_ages_us};
-use super::view::{ClusterView, LastBeat};
-use super::{rfc3339, to_hex};
+use crate::admin::status::backups::newest_archive_report;
+use crate::admin::status::maintenance::rfc3339_whole_seconds;
+use crate::admin::view::{ClusterView, LastBeat};
+use crate::admin::{rfc3339, to_hex};
 use crate::control::{ARCHIVE_URL, Settings};
 use crate::policy::keep::{
     KeepReason, MemberGeneration, OldGenerationSize, RetentionInputs, why_kept, why_was_kept_text,
@@ -190,7 +190,9 @@ fn old_generation_sizes(beat: &Beat) -> Vec<OldGenerationSize> {
 }
 
 /// The oldest generation up to which the nodes have all files, if the one before it would be kept by number or age.
-pub(super) fn oldest_state_if_history_is_short(view: &ClusterView) -> Option<&GenerationRecord> {
+pub(in crate::admin) fn oldest_state_if_history_is_short(
+    view: &ClusterView,
+) -> Option<&GenerationRecord> {
     let (_, older) = view.state.generations.split_last()?;
     let blank_bytes = shelf::blank_file_bytes().len() as u64;
     let is_on_a_disk = |number: u64| {

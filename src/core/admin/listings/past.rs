@@ -2,7 +2,7 @@
 
 use packmaster_proto::control::Beat;
 
-use super::view::ClusterView;
+use crate::admin::view::ClusterView;
 use crate::policy::way_back::{self, PreRestoreFiles};
 
 /// The time up to which the node that sent `beat` measures the ages of its files.
@@ -11,7 +11,10 @@ pub(super) fn trusted_time_for_file_ages_us(view: &ClusterView, beat: &Beat) -> 
 }
 
 /// The files from before restores that the node that sent `beat` should keep.
-pub(super) fn pre_restore_files_to_keep(view: &ClusterView, beat: &Beat) -> Vec<PreRestoreFiles> {
+pub(in crate::admin) fn pre_restore_files_to_keep(
+    view: &ClusterView,
+    beat: &Beat,
+) -> Vec<PreRestoreFiles> {
     let restores = view.state.restores.as_ref().map_or(&[][..], |restores| &restores.done);
     let reported = view.heard.values().map(|heard| heard.beat.report().released_restore);
     let record =

@@ -3,8 +3,8 @@
 use packmaster_proto::control::Beat;
 use packmaster_proto::replication::{Position, Tip};
 
-use super::model::Lag;
-use super::view::ClusterView;
+use crate::admin::model::Lag;
+use crate::admin::view::ClusterView;
 use crate::types::NodeId;
 
 /// The distance to the greatest committed transaction that any node has reported. Bytes are the difference between the

@@ -74,7 +74,7 @@ fn value_type_name(kind: SettingValueType) -> &'static str {
 /// The value for people: bytes with a unit, and an empty value as "(empty)".
 pub fn display_value(setting: &Setting) -> String {
     let value = match (setting.kind.as_str(), setting.value.parse()) {
-        ("bytes", Ok(bytes)) if bytes > 0 => super::render::bytes(bytes),
+        ("bytes", Ok(bytes)) if bytes > 0 => crate::admin::render::bytes(bytes),
         _ if setting.value.is_empty() => "(empty)".to_owned(),
         _ => setting.value.clone(),
     };

@@ -1,9 +1,9 @@
 //! The certificates of the nodes: until when they are valid, and what is wrong with them.
 
-use super::model::CertificateStatus;
-use super::shell::printable;
-use super::view::ClusterView;
-use super::{non_empty, rfc3339, to_hex};
+use crate::admin::model::CertificateStatus;
+use crate::admin::render::shell::printable;
+use crate::admin::view::ClusterView;
+use crate::admin::{non_empty, rfc3339, to_hex};
 use crate::types::NodeId;
 
 /// From this many days before a certificate expires, the log and the status say so.
@@ -29,7 +29,7 @@ pub fn expiry_text(days_left: i64, authority: Option<&str>) -> String {
 }
 
 /// The node's certificate, as the node last reported it; `None` without TLS.
-pub(super) fn certificate(view: &ClusterView, id: NodeId) -> Option<CertificateStatus> {
+pub(in crate::admin) fn certificate(view: &ClusterView, id: NodeId) -> Option<CertificateStatus> {
     let report = match view.beat(id) {
         Some(beat) => beat.report().certificate.as_ref()?,
         None => view.certs_before_restart.get(&id)?,

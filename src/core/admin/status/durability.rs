@@ -3,8 +3,8 @@
 use packmaster_proto::control::TailLost;
 use serde::{Deserialize, Serialize};
 
-use super::rfc3339;
-use super::view::ClusterView;
+use crate::admin::rfc3339;
+use crate::admin::view::ClusterView;
 use crate::replication::quorum::Durability;
 use crate::types::NodeId;
 
@@ -89,7 +89,7 @@ impl DurabilityStatus {
     }
 
     /// Lines for `ctl status`. Normally empty for `majority`.
-    pub(super) fn risk_lines(&self, setting: &str) -> String {
+    pub(in crate::admin) fn risk_lines(&self, setting: &str) -> String {
         let mut out = String::new();
         if setting != Durability::Majority.name() {
             out += &format!("risk    durability {setting}: {}\n", self.permits);
@@ -105,7 +105,7 @@ impl DurabilityStatus {
     }
 
     /// A line for each loss that is remembered.
-    pub(super) fn loss_lines(&self) -> String {
+    pub(in crate::admin) fn loss_lines(&self) -> String {
         let mut out = String::new();
         for lost in &self.losses {
             let LossStatus { node, epoch, transactions, after_seq, to_seq, kept, at } = lost;

@@ -2,7 +2,7 @@
 
 use packmaster_proto::control::OddityKind;
 
-use super::model::{NEW_DISK_STATE, NodeAnomalyStatus, NodePackProgress, NodeStatus, Status};
+use super::{NEW_DISK_STATE, NodeAnomalyStatus, NodePackProgress, NodeStatus, Status};
 use crate::control::PackObstacle;
 use crate::replication::quorum::Durability;
 
@@ -43,7 +43,7 @@ impl NodeRole {
     }
 }
 
-pub(super) fn anomaly_kind_name(kind: OddityKind) -> &'static str {
+pub(in crate::admin) fn anomaly_kind_name(kind: OddityKind) -> &'static str {
     match kind {
         OddityKind::Number => "number",
         OddityKind::Stranger => "stranger",
@@ -114,7 +114,7 @@ impl NodePackProgress {
     }
 
     /// Whether the pack has failed on this node.
-    pub(super) fn has_failed(&self) -> bool {
+    pub(in crate::admin) fn has_failed(&self) -> bool {
         matches!(PackObstacle::parse_from_phase(&self.phase), Some(PackObstacle::Failed(_)))
     }
 }

@@ -6,9 +6,9 @@ use packmaster_proto::control::{ClockReading, EnrolmentReport};
 use serde::{Deserialize, Serialize};
 
 pub use self::handover::{KeyHandover, ca_key_loss_commands, plan_ca_key_handover};
-use super::model::{NodeStatus, Status};
-use super::shell::printable;
-use super::view::ClusterView;
+use crate::admin::model::{NodeStatus, Status};
+use crate::admin::render::shell::printable;
+use crate::admin::view::ClusterView;
 use crate::types::NodeId;
 use crate::versions::Release;
 
@@ -39,7 +39,7 @@ pub struct AuthorityStatus {
     pub inaccessible: Vec<String>,
 }
 
-pub(super) fn report(view: &ClusterView, id: NodeId) -> Option<&EnrolmentReport> {
+pub(in crate::admin) fn report(view: &ClusterView, id: NodeId) -> Option<&EnrolmentReport> {
     view.beat(id)?.report().enrolment.as_ref()
 }
 
@@ -67,13 +67,15 @@ pub(super) fn authority_status(view: &ClusterView) -> Option<AuthorityStatus> {
 }
 
 /// The clocks that the answering node has read from members with which it has no connection.
-pub(super) fn clock_readings(view: &ClusterView) -> impl Iterator<Item = &ClockReading> {
+pub(in crate::admin) fn clock_readings(view: &ClusterView) -> impl Iterator<Item = &ClockReading> {
     let readings = report(view, view.own).into_iter().flat_map(|report| &report.clocks);
     readings.filter(|reading| view.fresh_beat(NodeId(reading.node)).is_none())
 }
 
 /// The `clock_readings` that differ from the answering node's clock.
-pub(super) fn skewed_clock_readings(view: &ClusterView) -> impl Iterator<Item = &ClockReading> {
+pub(in crate::admin) fn skewed_clock_readings(
+    view: &ClusterView,
+) -> impl Iterator<Item = &ClockReading> {
     clock_readings(view).filter(|reading| reading.ahead_s != 0)
 }
 

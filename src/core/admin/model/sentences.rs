@@ -8,9 +8,9 @@ use packmaster_proto::admin::{AdminReply, Outcome, RefusalCode};
 use packmaster_proto::control::{Disbelief, OddityKind};
 use packmaster_proto::entry;
 
-use super::model::{STARTING_REFUSAL, Status, StatusReport};
-use super::proxies::ProxyVersion;
-use super::wrap::split_advice;
+use super::{STARTING_REFUSAL, Status, StatusReport};
+use crate::admin::render::wrap::split_advice;
+use crate::admin::status::proxies::ProxyVersion;
 use crate::control::ELECTION_REFUSALS;
 use crate::next_step::run;
 use crate::raft::BUSY;
@@ -62,7 +62,7 @@ pub fn recording_id(reply: AdminReply) -> String {
 }
 
 /// Why a peer refuses connections, for a report of the kind `TurnsAway`.
-pub(super) fn connection_refusal_cause(report: &Disbelief) -> OddityKind {
+pub(in crate::admin) fn connection_refusal_cause(report: &Disbelief) -> OddityKind {
     match report.cause {
         Some(_) => report.cause(),
         None => parse_connection_refusal(&report.what),
@@ -70,7 +70,7 @@ pub(super) fn connection_refusal_cause(report: &Disbelief) -> OddityKind {
 }
 
 /// Why a peer refuses connections, if only the sentence of the report is known.
-pub(super) fn parse_connection_refusal(sentence: &str) -> OddityKind {
+pub(in crate::admin) fn parse_connection_refusal(sentence: &str) -> OddityKind {
     match sentence.split_once(CERTIFICATE_REFUSED) {
         Some((_, reason)) if reason.starts_with(REFUSED_AS_EXPIRED) => OddityKind::RefusesAsExpired,
         Some(_) => OddityKind::RefusesCertificate,
@@ -108,7 +108,7 @@ pub fn lost_folder_sentence(folder: &str) -> String {
 
 /// The member's name in the reason of a `MemberLeaves` decision. The state forgets the names of removed members, so
 /// this text is the only place that still has it, and must begin with the name.
-pub(super) fn parse_leaving_member_name(why: &str) -> &str {
+pub(in crate::admin) fn parse_leaving_member_name(why: &str) -> &str {
     why.split_once(' ').map_or(why, |(name, _)| name)
 }
 

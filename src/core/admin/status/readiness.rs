@@ -9,9 +9,9 @@
 use packmaster_proto::control::Beat;
 use serde::{Deserialize, Serialize};
 
-use super::model::{NodeStatus, Status};
-use super::view::ClusterView;
-use super::words::NodeRole;
+use crate::admin::model::words::NodeRole;
+use crate::admin::model::{NodeStatus, Status};
+use crate::admin::view::ClusterView;
 use crate::control::DecisionKind;
 use crate::delays::{CUT_OFF_MS, SWITCH_MS};
 use crate::types::NodeId;

@@ -1,11 +1,11 @@
 //! What `ctl status` and its live view show first: the verdict in one line, and a row for each node.
 
-use super::backups;
-use super::model::{NodeStatus, Status, StatusReport, Verdict};
-use super::render::{format_ms_whole, milliseconds};
 use super::shell::printable;
-use super::summary::{has_single_data_voter, is_majority_damaged, learners_apart};
-use super::words::NodeRole;
+use super::{format_ms_whole, milliseconds};
+use crate::admin::model::words::NodeRole;
+use crate::admin::model::{NodeStatus, Status, StatusReport, Verdict};
+use crate::admin::status::backups;
+use crate::admin::status::summary::{has_single_data_voter, is_majority_damaged, learners_apart};
 use crate::replication::quorum::Durability;
 
 /// The headings for [`row`]. The column `age` shows how old the other figures in the row are.

@@ -6,7 +6,7 @@ use packmaster_proto::control::ProxyReport;
 use serde::{Deserialize, Serialize};
 
 use super::certificate::{EXPIRES_SOON_DAYS, days_left};
-use super::view::ClusterView;
+use crate::admin::view::ClusterView;
 use crate::next_step::printable;
 
 /// `ctl status` lists this many, and counts the others.
@@ -72,10 +72,10 @@ fn newest_reports(view: &ClusterView) -> impl Iterator<Item = (&ProxyReport, &St
     BTreeMap::from_iter(reports.into_iter().map(|report| (report.0.id, report))).into_values()
 }
 
-pub(super) fn proxy_versions(view: &ClusterView) -> Vec<ProxyVersion> {
+pub(in crate::admin) fn proxy_versions(view: &ClusterView) -> Vec<ProxyVersion> {
     let mut all = Vec::from_iter(newest_reports(view).map(|(proxy, _)| ProxyVersion {
         name: proxy.name.clone(),
-        version: super::non_empty(&printable(&proxy.version)),
+        version: crate::admin::non_empty(&printable(&proxy.version)),
     }));
     all.sort();
     all
@@ -123,13 +123,17 @@ impl ProxiesStatus {
     }
 
     /// The days left of each certificate that expires soon, by its name, which several proxies may share.
-    pub(super) fn expiring_certificates(&self) -> BTreeMap<&String, i64> {
+    pub(in crate::admin) fn expiring_certificates(&self) -> BTreeMap<&String, i64> {
         let certificates = self.connected.iter().flat_map(|proxy| &proxy.certificate);
         let expiring = certificates.filter(|certificate| certificate.days_left < EXPIRES_SOON_DAYS);
         expiring.map(|certificate| (&certificate.name, certificate.days_left)).collect()
     }
 
-    pub(super) fn status_lines(&self, versions: &[ProxyVersion], lists_each: bool) -> String {
+    pub(in crate::admin) fn status_lines(
+        &self,
+        versions: &[ProxyVersion],
+        lists_each: bool,
+    ) -> String {
         let Some(summary) = self.summary() else { return String::new() };
         let describe = |name: Option<&String>| {
             let named = versions.iter().filter(|proxy| name.is_none_or(|name| *name == proxy.name));

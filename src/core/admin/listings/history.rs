@@ -4,7 +4,7 @@ use packmaster_proto::control;
 use packmaster_proto::control::ControlState;
 use serde::{Deserialize, Serialize};
 
-use super::rfc3339;
+use crate::admin::rfc3339;
 use crate::control::DecisionKind;
 
 /// `ctl history --output json`.

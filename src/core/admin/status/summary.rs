@@ -3,13 +3,13 @@
 use packmaster_proto::control::Imported;
 use packmaster_proto::first_clause;
 
-use super::advice::is_replaced_by_rescue;
-use super::model::{NodeStatus, Status, Verdict};
-use super::render;
 use super::safety::{self, DegradedReason};
-use super::shell::quoted;
-use super::view::ClusterView;
-use super::words::NodeRole;
+use crate::admin::advice::is_replaced_by_rescue;
+use crate::admin::model::words::NodeRole;
+use crate::admin::model::{NodeStatus, Status, Verdict};
+use crate::admin::render;
+use crate::admin::render::shell::quoted;
+use crate::admin::view::ClusterView;
 use crate::policy::patience;
 use crate::replication::quorum::Durability;
 use crate::types::NodeId;
@@ -19,7 +19,7 @@ const CATCHING_UP_LAG_S_MIN: f64 = 5.0;
 
 /// Where a summary is shown. A headline already gives the verdict, and says if data is safe.
 #[derive(Clone, Copy, PartialEq)]
-pub(super) enum Place {
+pub(in crate::admin) enum Place {
     Alone,
     BelowHeadline,
 }
@@ -121,7 +121,7 @@ fn healthy_summary(status: &Status, safety: &str) -> String {
 
 /// A phrase such as "the learner n4 is not", for learners that are not in sync. They do not change the verdict, since
 /// neither commits nor elections need them.
-pub(super) fn learners_apart(status: &Status) -> Option<String> {
+pub(in crate::admin) fn learners_apart(status: &Status) -> Option<String> {
     let apart = status.nodes.iter().filter(|node| node.is(NodeRole::Learner) && !node.in_step);
     match apart.map(|node| node.name.as_str()).collect::<Vec<_>>()[..] {
         [] => None,
@@ -137,7 +137,7 @@ fn degraded_summary(view: &ClusterView, status: &Status, safety: &str) -> String
 }
 
 /// A clause such as "n2 is not in sync (down)".
-pub(super) fn degraded_reason_text(
+pub(in crate::admin) fn degraded_reason_text(
     view: &ClusterView,
     status: &Status,
     reason: &DegradedReason,
@@ -192,7 +192,7 @@ fn degraded_reasons_text(view: &ClusterView, status: &Status) -> String {
 }
 
 /// Which commits the master refuses and why, as in "commits, because the disks of n1 and n2 are full".
-pub(super) fn refused_commits_text(view: &ClusterView, bytes: u64) -> String {
+pub(in crate::admin) fn refused_commits_text(view: &ClusterView, bytes: u64) -> String {
     if view.are_commits_held_for_pack() {
         let size = render::bytes(bytes);
         return format!(
@@ -213,13 +213,13 @@ pub(super) fn refused_commits_text(view: &ClusterView, bytes: u64) -> String {
 }
 
 /// At most half of the nodes are free of unrepaired damage, so there may be blocks that no node has intact.
-pub(super) fn is_majority_damaged(status: &Status) -> bool {
+pub(in crate::admin) fn is_majority_damaged(status: &Status) -> bool {
     let sound = status.nodes.iter().filter(|node| node.rot.unrepaired.is_empty()).count();
     sound <= status.nodes.len() / 2
 }
 
 /// Whether the cluster has several members, but only one of them counts as a data voter yet.
-pub(super) fn has_single_data_voter(status: &Status) -> bool {
+pub(in crate::admin) fn has_single_data_voter(status: &Status) -> bool {
     let counts = |node: &&NodeStatus| node.is_data_voter();
     status.nodes.len() > 1 && status.nodes.iter().filter(counts).count() == 1
 }

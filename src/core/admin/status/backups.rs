@@ -3,9 +3,9 @@
 use packmaster_proto::control::ArchiveReport;
 use serde::{Deserialize, Serialize};
 
-use super::render::format_ms_whole;
-use super::view::ClusterView;
-use super::{non_empty, rfc3339};
+use crate::admin::render::format_ms_whole;
+use crate::admin::view::ClusterView;
+use crate::admin::{non_empty, rfc3339};
 use crate::control::{ARCHIVE_URL, Settings};
 use crate::types::NodeId;
 
@@ -48,7 +48,7 @@ pub struct ArchiveStatus {
 }
 
 /// The report of the node that has written the most to the currently configured archive.
-pub(super) fn newest_archive_report(view: &ClusterView) -> Option<&ArchiveReport> {
+pub(in crate::admin) fn newest_archive_report(view: &ClusterView) -> Option<&ArchiveReport> {
     let reports = view.heard.values().filter_map(|heard| heard.beat.report().archive.as_ref());
     let present = reports
         .filter(|report| Some(&report.url_changed) == view.state.settings_changed.get(ARCHIVE_URL));
@@ -56,7 +56,7 @@ pub(super) fn newest_archive_report(view: &ClusterView) -> Option<&ArchiveReport
 }
 
 /// The time of the newest backup that any node knows of; 0 if there is none.
-pub(super) fn last_backup_wall_us(view: &ClusterView) -> u64 {
+pub(in crate::admin) fn last_backup_wall_us(view: &ClusterView) -> u64 {
     view.heard.values().map(|heard| heard.beat.report().backup_wall_us).max().unwrap_or(0)
 }
 
@@ -92,7 +92,7 @@ pub(super) fn backup_status(view: &ClusterView) -> Backups {
     Backups { archive, last_backup: rfc3339(backup_us), last_backup_seconds_ago: ago(backup_us) }
 }
 
-pub(super) fn age(seconds_ago: f64) -> String {
+pub(in crate::admin) fn age(seconds_ago: f64) -> String {
     format_ms_whole((seconds_ago * 1000.0) as u64)
 }
 

@@ -2,10 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::advice::Advice;
-use super::render::format_ms_whole;
-use super::rfc3339;
-use super::view::ClusterView;
+use crate::admin::advice::Advice;
+use crate::admin::render::format_ms_whole;
+use crate::admin::rfc3339;
+use crate::admin::view::ClusterView;
 use crate::types::NodeId;
 
 /// Part of `ctl status --output json`. Fields may be added, never changed.
@@ -78,7 +78,10 @@ pub(super) fn maintenance_status(view: &ClusterView) -> MaintenanceStatus {
 
 /// Adds the commands that end planned work. A pause that keeps the cluster without a master comes before everything
 /// else.
-pub(super) fn add_resume_and_undrain_advice(view: &ClusterView, all_advice: &mut Vec<Advice>) {
+pub(in crate::admin) fn add_resume_and_undrain_advice(
+    view: &ClusterView,
+    all_advice: &mut Vec<Advice>,
+) {
     let master = view.mastership().map(|elect| elect.master);
     let blocks = master.is_some() && view.serving_master().is_none() && view.raft_leader.is_some();
     let mut add = |is_urgent: bool, advice| {
@@ -106,7 +109,7 @@ impl DueTime {
 
 impl MaintenanceStatus {
     /// Lines for `ctl status`. `paused` says whether the whole cluster is paused.
-    pub(super) fn status_lines(&self, paused: bool, master: Option<&str>) -> String {
+    pub(in crate::admin) fn status_lines(&self, paused: bool, master: Option<&str>) -> String {
         let until =
             |due: &Option<DueTime>| due.as_ref().map_or("it is resumed".to_owned(), DueTime::text);
         let mut out = String::new();

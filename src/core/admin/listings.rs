@@ -1,0 +1,7 @@
+//! What administrators can ask for beside the status.
+
+pub mod config;
+pub mod generations;
+pub mod history;
+pub(super) mod past;
+pub mod top;
