@@ -50,9 +50,10 @@ use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 pub use verify_blocks::{BlockVerdict, BlockVerifier, HashCheckPlan};
 
+use crate::shelf::damage::reconstruct;
 use crate::shelf::{
     DamageReportingError, FileChainVerifier, IndexWriter, NewlySavedIndex, OpenedShelf, ShelfError,
-    ShelfLoader, VerifySummary, blocks_covering, reconstruct,
+    ShelfLoader, VerifySummary, blocks_covering,
 };
 use crate::storage::{Disk, DiskError};
 use crate::types::{Chain, Generation, Oid, Seq, Tip};

@@ -5,81 +5,57 @@
 //! `FORMAT.md`, beside this module, describes the bytes.
 //!
 //! * `transaction`: builds, parses and verifies the bytes of one transaction, and re-chains them
-//! * `reader`, `scan`: read a whole file once, and tell a torn end from corruption
-//! * `open`, `store`: an open file with its index (`Shelf`)
-//! * `step_reads`: reads that the loads of one step share; `prefetch`: reads by another thread
-//! * `verify`: verifies a file that is in use; `moment`: names one of its earlier states
-//! * `suspect_blocks`: blocks that a read found damaged; `bad_base`: opens a file in spite of damaged blocks in its
-//!   base; `end_tip`: where a damaged file ended
-//! * `damage_map`: what a pack must know to skip damaged blocks
-//! * `adopt`: makes a data file out of a plain file of stock Durus; `repair`: repairs a damaged file that no server
-//!   uses
-//! * `reconstruct`: puts a damaged file together again from copies that may be damaged too
-//! * `offset_map`, `oid_map`, `index`: where the objects are, on disk and in memory, and how much of the file is
-//!   garbage
-//! * `index_file`, `indexing`: save what a scan has found, and open a file without reading that part again;
-//!   `saved_places`: the part of the saved index that is not read into memory
-//! * `undo`, `before`: take back the newest changes of the index; find earlier versions of objects
+//! * `scan`: reads a whole file once, verifies it, and tells a torn end from corruption
+//! * `open`, `store`: an open file with its index (`Shelf`), and how loads read it
+//! * `offset_map`, `index`: where the objects are, on disk and in memory, and how much of the file is garbage. The
+//!   index can be saved, so that a file opens without a scan
+//! * `damage`: locates damaged blocks, gets past them, and repairs a file from copies
+//! * `adopt`: makes a data file out of a plain file of stock Durus
 //!
 //! Nothing here knows of clients, nodes or time. Only `create`, `cut_torn`, `adopt` and `repair` write to a data file.
 //! Appending is left to the caller, which decides when to sync.
 
 mod adopt;
-mod bad_base;
-mod before;
-mod damage_map;
-mod end_tip;
+pub mod damage;
 mod index;
-mod index_file;
-mod indexing;
-mod moment;
 mod offset_map;
-mod oid_map;
 mod open;
-mod prefetch;
-mod reader;
-pub mod reconstruct;
-mod record_cache;
-mod repair;
-mod saved_places;
 mod scan;
-mod step_reads;
 mod store;
-mod suspect_blocks;
 mod transaction;
-mod undo;
-mod verify;
 
 use std::path::Path;
 
 pub use adopt::{Adopted, adopt};
 pub(crate) use adopt::{VerifiedFile, seal_meta};
-pub(crate) use damage_map::{DamageMap, DamagedTxRange};
-pub use end_tip::end_tip;
-pub(crate) use index_file::UNFINISHED_INDEX_NAME;
-pub use index_file::{INDEX, INDEX_BYTES_MIN, NewlySavedIndex, SavedIndexExtent};
-pub use indexing::IndexWriter;
-pub use moment::Moment;
+pub(crate) use damage::damage_map::{DamageMap, DamagedTxRange};
+pub use damage::end_tip::end_tip;
+pub use damage::repair::{Repaired, find_flipped_bit, repair, repair_keeping_torn_tail};
+pub(crate) use damage::suspect_blocks::blocks_covering;
+pub use damage::suspect_blocks::{DamageReportingError, TransactionSpan};
+pub(crate) use index::index_file::UNFINISHED_INDEX_NAME;
+pub use index::index_file::{INDEX, INDEX_BYTES_MIN, NewlySavedIndex, SavedIndexExtent};
+pub use index::indexing::IndexWriter;
+pub use index::oid_map::OidMap;
+pub(crate) use index::saved_places::is_unreadable_index_error;
 pub use offset_map::{MAP_HEAD, OffsetMap, OffsetMapLayout, SlotValueGenerator};
-pub use oid_map::OidMap;
 pub(crate) use open::ShelfLoader;
 pub(crate) use open::blank_file_bytes;
 pub use open::empty_base;
-pub use prefetch::{UncachedReadRequest, UncachedReadResult};
-pub use reader::Reader;
-pub(crate) use reader::hash_file_prefix;
-pub use record_cache::RECORD_CACHE_BYTES;
-pub use repair::{Repaired, find_flipped_bit, repair, repair_keeping_torn_tail};
-pub(crate) use saved_places::is_unreadable_index_error;
+pub use scan::moment::Moment;
+pub use scan::reader::Reader;
+pub(crate) use scan::reader::hash_file_prefix;
+pub use scan::verify::FileChainVerifier;
+pub(crate) use scan::verify::VerifySummary;
 pub use scan::{
     IncrementalSha1, PREFIX, Scan, ScanItem, ScanResult, ScanResumePoint, ScanStepResult, TornTail,
     trailing_zeros,
 };
 use serde::{Deserialize, Serialize};
 pub(crate) use store::TxOrderViolation;
+pub use store::prefetch::{UncachedReadRequest, UncachedReadResult};
+pub use store::record_cache::RECORD_CACHE_BYTES;
 pub use store::{OpenedShelf, Shelf};
-pub(crate) use suspect_blocks::blocks_covering;
-pub use suspect_blocks::{DamageReportingError, TransactionSpan};
 pub use transaction::{
     BuiltTx, CHAIN_RECORD_LEN, ChainSoFar, PREAMBLE, ParsedTx, SEAL_RECORD_LEN, SealInfo,
     TransactionKind, TxBuilder, TxMeta, TxRecordLocation, announced_len, build, check_chain,
@@ -88,8 +64,6 @@ pub use transaction::{
 pub(crate) use transaction::{
     RecordError, TxError, read_be_u64_at, record_pickles, verify_with_computed_chain,
 };
-pub use verify::FileChainVerifier;
-pub(crate) use verify::VerifySummary;
 
 use crate::next_step::{NextStep, quoted, run};
 use crate::storage::DiskError;

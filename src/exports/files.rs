@@ -56,7 +56,7 @@ pub mod shelf {
         verify,
     };
     pub mod reconstruct {
-        pub use packmaster_core::shelf::reconstruct::{
+        pub use packmaster_core::shelf::damage::reconstruct::{
             COMPARED_BYTES_MAX, DIFFERING_BYTES_MAX, DamagedFileMerge, DamagedFileMerge as Merge,
             Differences, FilePatches, FilePatches as Restored, MergeOutcome,
             MergeOutcome as Merged, Patches, RESTORED, ReconstructJob, ReconstructJob as Work,

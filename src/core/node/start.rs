@@ -29,7 +29,7 @@
 //!    the promise.
 //!
 //! If only blocks of the base are damaged, and the table of checksums shows which, the running node fetches just these
-//! (`shelf::bad_base`, `repair`). If other parts of the file are damaged, it is put aside from there on
+//! (`shelf::damage::bad_base`, `repair`). If other parts of the file are damaged, it is put aside from there on
 //! (`storage::set_aside`). A master sends that again. Without one, the nodes restore their files from each other
 //! (`reconstruct`, `put_back`). A file that lacks something before the offset that was noted as synced counts as
 //! damaged, too, even if it looks complete or as if a crash has interrupted an append.

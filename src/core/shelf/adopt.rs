@@ -7,11 +7,12 @@
 
 use std::sync::Arc;
 
-use super::reader::hash_file_prefix;
+use super::index::index_file;
+use super::scan::reader::hash_file_prefix;
 use super::store::corruption_error;
 use super::{
     OidMap, OpenedShelf, Scan, ScanItem, ScanResult, SealInfo, ShelfError, ShelfLoader, TornTail,
-    TransactionKind, TxMeta, index_file, transaction,
+    TransactionKind, TxMeta, transaction,
 };
 use crate::storage::{BlockSums, Disk, DiskFile};
 use crate::types::{CommitId, Generation, Oid, Seq, Tip};

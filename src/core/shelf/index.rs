@@ -9,16 +9,23 @@
 //! elections of packs alone would make enough garbage for the next pack of a small file. Objects that nothing refers to
 //! are garbage, too. Only a mark finds them; `estimated_garbage_bytes` adds the result of the last one.
 
+pub(super) mod before;
+pub(super) mod index_file;
+pub(super) mod indexing;
+pub(super) mod oid_map;
+pub(super) mod saved_places;
+pub(super) mod undo;
+
 use std::ops::Range;
 use std::sync::Arc;
 
 use roaring::RoaringTreemap;
 
+use self::oid_map::OidMap;
+use self::saved_places::SavedRecordOffsets;
+use self::undo::IndexUndoLog;
 use super::TxRecordLocation;
-use super::oid_map::OidMap;
-use super::saved_places::SavedRecordOffsets;
 use super::transaction::CHAIN_RECORD_LEN;
-use super::undo::IndexUndoLog;
 use crate::storage::DiskError;
 use crate::types::Oid;
 use crate::work;

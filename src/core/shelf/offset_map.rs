@@ -16,7 +16,7 @@ use std::sync::Arc;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
-use super::reader::Reader;
+use super::scan::reader::Reader;
 use super::transaction::read_be_u64_at;
 use crate::storage::{DiskError, DiskFile, crc};
 use crate::types::Oid;

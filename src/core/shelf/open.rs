@@ -5,9 +5,9 @@ use sha1::{Digest, Sha1};
 
 use super::adopt::seal_meta;
 use super::index::ObjectIndex;
-use super::index_file::{IndexFileContents, SavedIndexExtent};
+use super::index::index_file::{IndexFileContents, SavedIndexExtent};
 use super::offset_map::{OffsetMap, OffsetMapLayout};
-use super::reader::hash_file_prefix;
+use super::scan::reader::hash_file_prefix;
 use super::scan::{IncrementalSha1, PREFIX, Scan, ScanItem, ScanResult, ScanStepResult, TornTail};
 use super::store::{LoadedShelfParts, OpenedShelf, RecentChains, Shelf, push_recent_chain_record};
 use super::{ShelfError, TxMeta, transaction};

@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use sha1::{Digest, Sha1};
 
+use self::moment::Moment;
+use self::reader::{READ_CHUNK_BYTES, Reader, hash_and_checksum_prefix};
 use super::ShelfError;
-use super::moment::Moment;
 use super::offset_map::{MapBlockChecksummer, OffsetMap, OffsetMapLayout};
-use super::reader::{READ_CHUNK_BYTES, Reader, hash_and_checksum_prefix};
 use super::store::corruption_error;
 use super::transaction::{
     CHAIN_RECORD_LEN, SEAL_RECORD_LEN, SealInfo, TransactionKind, TxError, TxMeta,
@@ -24,6 +24,9 @@ use crate::types::{Chain, Oid, Seq, Tip};
 
 mod base;
 mod end;
+pub(super) mod moment;
+pub(super) mod reader;
+pub(super) mod verify;
 
 pub use end::{ScanResult, TornTail, trailing_zeros};
 

@@ -16,14 +16,14 @@ use bytes::Bytes;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
-use super::before::EarlierVersions;
+use self::record_cache::RecordCache;
+use self::step_reads::StepReadCache;
+use super::damage::suspect_blocks::SuspectBlocks;
 use super::index::ObjectIndex;
-use super::index_file::SavedIndexExtent;
+use super::index::before::EarlierVersions;
+use super::index::index_file::SavedIndexExtent;
 use super::offset_map::OffsetMap;
-use super::record_cache::RecordCache;
 use super::scan::TornTail;
-use super::step_reads::StepReadCache;
-use super::suspect_blocks::SuspectBlocks;
 use super::transaction::{
     self, CHAIN_RECORD_LEN, ParsedTx, SealInfo, TxMeta, parse_chain_record, read_be_u64_at,
 };
@@ -33,7 +33,10 @@ use crate::storage::DiskFile;
 use crate::types::{Chain, Epoch, Generation, Oid, Seq, Tip};
 
 mod load;
+pub(super) mod prefetch;
+pub(super) mod record_cache;
 mod saved;
+pub(super) mod step_reads;
 
 const REINDEX_CHUNK_BYTES: u64 = 1 << 20;
 pub(super) const RECENT_CHAIN_RECORDS_MAX: usize = 1024;

@@ -9,7 +9,7 @@
 //!   were verified by their chain, blocks of a fetched base by its list of hashes, and a base that was built or
 //!   imported is read back and verified.
 //! * bytes that were read and then verified by a chain or an agreed hash (`vouch`). The entries are made from the bytes
-//!   in memory, never from a second read. A saved index carries them to the next process (`shelf::index_file`).
+//!   in memory, never from a second read. A saved index carries them to the next process (`shelf::index::index_file`).
 //!
 //! A read first copies the entries and then reads the bytes; appends in the meantime change neither. If a checksum is
 //! wrong, the bytes are read again while writes are blocked, because the first read may have overlapped a write, or the

@@ -2,7 +2,7 @@
 //!
 //! A start uses a damaged file up to the damage, and moves the rest into `orphans/`; if the base is damaged, the whole
 //! file. Nearly all of these bytes are right, and no other node may have them. So the file can be put together again as
-//! it was, to reconstruct it (`shelf::reconstruct`) or to help other nodes with theirs.
+//! it was, to reconstruct it (`shelf::damage::reconstruct`) or to help other nodes with theirs.
 //!
 //! The record follows the loss in the file `recovering` (`loss`), so that it ends with that loss and is never taken for
 //! the record of a later one. Version 0.2.0 does not read that far. It is text, followed by its CRC32C (4 bytes,

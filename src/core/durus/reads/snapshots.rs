@@ -5,8 +5,8 @@
 //! or commit, and a commit that has used it fails.
 //!
 //! The versions are in the nodes' files. The proxy reports its oldest snapshot to all nodes, and each keeps the offsets
-//! of later versions, up to a limit (`shelf::before`). So snapshots outlive a change of the node. If the followed node
-//! does not have the state, the load is a conflict as usual, and the snapshot counts as lost.
+//! of later versions, up to a limit (`shelf::index::before`). So snapshots outlive a change of the node. If the
+//! followed node does not have the state, the load is a conflict as usual, and the snapshot counts as lost.
 
 use serde::{Deserialize, Serialize};
 

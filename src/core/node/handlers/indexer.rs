@@ -1,6 +1,6 @@
 //! Keeps the saved index of a large data file up to date, and withdraws it if the file is damaged.
 //!
-//! A job indexes what is committed and durable (`shelf::indexing`). The next start then reads only what follows
+//! A job indexes what is committed and durable (`shelf::index::indexing`). The next start then reads only what follows
 //! (`start::by_index`), and the open file drops the indexed offsets from memory. If the file cannot read them from the
 //! index later, loads wait while the same index is saved again. If that fails, the node restarts.
 //!

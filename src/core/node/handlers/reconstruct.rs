@@ -7,7 +7,7 @@
 //! 1. It sends the checksums of the damaged file's blocks to one node after the other. Each answers with those of its
 //!    own blocks that differ, whatever state they are in (`compare_server`).
 //! 2. A job looks for the mixture of all these bytes that gives the file as it was before the damage
-//!    (`shelf::reconstruct`).
+//!    (`shelf::damage::reconstruct`).
 //! 3. If the file is in use, the right blocks are written over the damaged ones. If a start has put it aside
 //!    (`storage::set_aside`), they are saved, and the node starts again with its whole file.
 //!
@@ -31,8 +31,8 @@ use crate::node::state::{
 use crate::pack::{Job, JobOutcome, JobResult};
 use crate::policy::disk_space::FREE_BYTES_MIN;
 use crate::policy::eligible;
-use crate::shelf::reconstruct::ReconstructOutcome::{Merged, Saved, Sums};
-use crate::shelf::reconstruct::{
+use crate::shelf::damage::reconstruct::ReconstructOutcome::{Merged, Saved, Sums};
+use crate::shelf::damage::reconstruct::{
     COMPARED_BYTES_MAX, DIFFERING_BYTES_MAX, FilePatches, MergeOutcome, Patches, ReconstructJob,
     ReconstructTarget,
 };

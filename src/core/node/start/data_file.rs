@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{StartError, in_file, links};
-use crate::shelf::reconstruct::find_single_bit_repair;
+use crate::shelf::damage::reconstruct::find_single_bit_repair;
 use crate::shelf::{self, IncrementalSha1, OpenedShelf, Shelf, ShelfError};
 use crate::storage::block_repair::read_unchecked;
 use crate::storage::loss::{self, LossBound};

@@ -5,7 +5,7 @@
 
 use super::{StartError, in_file};
 use crate::shelf::Shelf;
-use crate::shelf::reconstruct::{FilePatches, RESTORED};
+use crate::shelf::damage::reconstruct::{FilePatches, RESTORED};
 use crate::storage::task::CURRENT;
 use crate::storage::{Disk, DiskError, set_aside, synced};
 use crate::types::Tip;

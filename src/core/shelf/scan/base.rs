@@ -3,7 +3,7 @@
 use super::{ChecksumMode, FIRST_RECORD_OFFSET, PREFIX, Scan, ScanItem, ScanPhase};
 use crate::shelf::ShelfError;
 use crate::shelf::offset_map::{MAP_HEAD, MapBlockChecksummer, OffsetMapLayout};
-use crate::shelf::reader::READ_CHUNK_BYTES;
+use crate::shelf::scan::reader::READ_CHUNK_BYTES;
 use crate::shelf::transaction::{RECORD_HEAD, read_be_u64_at};
 use crate::types::Oid;
 

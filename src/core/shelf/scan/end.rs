@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Scan;
 use crate::shelf::ShelfError;
-use crate::shelf::reader::{READ_CHUNK_BYTES, Reader};
+use crate::shelf::scan::reader::{READ_CHUNK_BYTES, Reader};
 use crate::shelf::transaction::{
     CHAIN_RECORD_LEN, PREAMBLE, RECORD_HEAD, SEAL_RECORD_LEN, parse_chain_record,
 };

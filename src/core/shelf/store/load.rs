@@ -8,10 +8,10 @@ use bytes::Bytes;
 use super::Shelf;
 use crate::replay_log::{self, record_or_replay};
 use crate::shelf::ShelfError;
-use crate::shelf::before::EarlierVersions;
-use crate::shelf::prefetch::{RecordLocation, UncachedReadRequest, UncachedReadResult};
-use crate::shelf::record_cache::RecordCache;
-use crate::shelf::step_reads::MayWaitForDisk;
+use crate::shelf::index::before::EarlierVersions;
+use crate::shelf::store::prefetch::{RecordLocation, UncachedReadRequest, UncachedReadResult};
+use crate::shelf::store::record_cache::RecordCache;
+use crate::shelf::store::step_reads::MayWaitForDisk;
 use crate::storage::DiskError;
 use crate::types::{Oid, Seq};
 

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::{FileReconstructor, start_job};
 use crate::node::state::{Context, HandlerResult, jobs, refuse};
 use crate::pack::{JobOutcome, JobResult};
-use crate::shelf::reconstruct::{COMPARED_BYTES_MAX, ReconstructJob, ReconstructOutcome};
+use crate::shelf::damage::reconstruct::{COMPARED_BYTES_MAX, ReconstructJob, ReconstructOutcome};
 use crate::storage::CHECK_BLOCK;
 use crate::storage::set_aside::SetAsidePiece;
 use crate::storage::task::generation_of;

@@ -13,10 +13,10 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use serde::{Deserialize, Serialize};
 
-use super::ShelfError;
-use super::store::Shelf;
-use super::transaction::{CHAIN_RECORD_LEN, SEAL_RECORD_LEN};
 use crate::replay_log::record_or_replay;
+use crate::shelf::ShelfError;
+use crate::shelf::store::Shelf;
+use crate::shelf::transaction::{CHAIN_RECORD_LEN, SEAL_RECORD_LEN};
 use crate::storage::{CHECK_BLOCK, DiskError};
 use crate::types::{Chain, Seq, Tip};
 
@@ -25,7 +25,7 @@ const SUSPECT_BLOCKS_PER_READ_MAX: u64 = 256;
 
 /// Offsets of suspect blocks.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct SuspectBlocks(Mutex<BTreeSet<u64>>);
+pub(in crate::shelf) struct SuspectBlocks(Mutex<BTreeSet<u64>>);
 
 impl SuspectBlocks {
     /// Records the damaged blocks as suspect if `result` is an error, and returns `result`.

@@ -8,7 +8,7 @@ use crate::storage::{BlockSums, CHECK_BLOCK, DiskError, DiskFile};
 use crate::types::Chain;
 
 /// Bytes read at a time. They stay in the processor's cache while they are checked, hashed and parsed.
-pub(super) const READ_CHUNK_BYTES: usize = 128 << 10;
+pub(in crate::shelf) const READ_CHUNK_BYTES: usize = 128 << 10;
 /// A buffer that grew beyond this for a large transaction is freed after it.
 const RETAINED_BUFFER_BYTES_MAX: usize = 8 << 20;
 

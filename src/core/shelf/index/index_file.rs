@@ -30,15 +30,15 @@ use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use self::stream::{ChecksummingReader, ChecksummingWriter};
-use super::index::ObjectIndex;
-use super::offset_map::{OffsetMap, OffsetMapLayout};
-use super::open::BaseSummary;
+use super::ObjectIndex;
 use super::saved_places::{OffsetPageWriter, PAGE_BYTES, PageOidsAndChecksums, SavedRecordOffsets};
-use super::store::{RECENT_CHAIN_RECORDS_MAX, RecentChains, Shelf};
-use super::transaction::{
+use crate::shelf::offset_map::{OffsetMap, OffsetMapLayout};
+use crate::shelf::open::BaseSummary;
+use crate::shelf::store::{RECENT_CHAIN_RECORDS_MAX, RecentChains, Shelf};
+use crate::shelf::transaction::{
     CHAIN_RECORD_LEN, SEAL_RECORD_LEN, TransactionKind, TxMeta, parse_chain_record,
 };
-use super::{ScanResumePoint, ShelfError};
+use crate::shelf::{ScanResumePoint, ShelfError};
 use crate::storage::{BlockSums, Disk, DiskError, DiskFile};
 use crate::types::{Chain, Tip};
 
@@ -69,11 +69,11 @@ pub struct NewlySavedIndex {
     pub saved: SavedIndexExtent,
     /// The saved offsets. A flight recording omits them, as it omits the in-memory index that takes them.
     #[serde(skip)]
-    pub(super) record_offsets: Option<Arc<SavedRecordOffsets>>,
+    pub(in crate::shelf) record_offsets: Option<Arc<SavedRecordOffsets>>,
 }
 
 /// The contents of an index.
-pub(super) struct IndexFileContents {
+pub(in crate::shelf) struct IndexFileContents {
     pub covered_tip_and_size: SavedIndexExtent,
     pub resume_point: ScanResumePoint,
     pub seal_record: (TxMeta, Chain),
@@ -85,7 +85,7 @@ pub(super) struct IndexFileContents {
 }
 
 /// Durably replaces the index by that of a shelf which was just opened. `sums` are of the bytes that were verified.
-pub(super) fn write(
+pub(in crate::shelf) fn write(
     disk: &dyn Disk,
     shelf: &Shelf,
     sums: &BlockSums,
@@ -168,7 +168,7 @@ fn ending_at<const N: usize>(file: &dyn DiskFile, end: u64) -> Result<[u8; N], D
 }
 
 /// Reads the saved index. None unless it is undamaged and covers a prefix of `file` that ends at or before `end_max`.
-pub(super) fn read(
+pub(in crate::shelf) fn read(
     disk: &dyn Disk,
     file: &Arc<dyn DiskFile>,
     end_max: u64,

@@ -1,6 +1,6 @@
 //! Names an earlier state of a file.
 
-use super::TxMeta;
+use crate::shelf::TxMeta;
 use crate::types::Seq;
 
 /// The state after the last transaction up to this seq, or up to this time.

@@ -16,12 +16,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::ShelfError;
-use super::offset_map::OffsetMap;
-use super::saved_places::SavedRecordOffsets;
+use super::corruption_error;
 use super::step_reads::{MayWaitForDisk, StepReadCache};
-use super::store::corruption_error;
-use super::transaction::{read_be_u64_at, refs};
+use crate::shelf::ShelfError;
+use crate::shelf::index::saved_places::SavedRecordOffsets;
+use crate::shelf::offset_map::OffsetMap;
+use crate::shelf::transaction::{read_be_u64_at, refs};
 use crate::storage::{DiskError, DiskFile};
 use crate::types::{Oid, Seq};
 
@@ -32,9 +32,9 @@ const PREFETCH_BYTES_MAX: usize = 4 << 20;
 
 /// The description of what a prefetch must read.
 pub struct UncachedReadRequest {
-    pub(super) file_name: String,
-    pub(super) file: Arc<dyn DiskFile>,
-    pub(super) offset_map: OffsetMap,
+    pub(in crate::shelf) file_name: String,
+    pub(in crate::shelf) file: Arc<dyn DiskFile>,
+    pub(in crate::shelf) offset_map: OffsetMap,
     pub(super) saved_offsets: Option<Arc<SavedRecordOffsets>>,
     pub(super) page_cache_warm_range: Range<u64>,
     pub(super) file_version_token: Arc<()>,
@@ -49,9 +49,9 @@ pub struct UncachedReadRequest {
 pub struct UncachedReadResult {
     pub(super) file_version_token: Arc<()>,
     /// The places of objects according to the saved index, or else the base's offset map.
-    pub(super) record_offsets: BTreeMap<Oid, Result<Option<u64>, DiskError>>,
+    pub(in crate::shelf) record_offsets: BTreeMap<Oid, Result<Option<u64>, DiskError>>,
     /// Records by offset and oid.
-    pub(super) records: BTreeMap<(u64, Oid), Result<Bytes, ShelfError>>,
+    pub(in crate::shelf) records: BTreeMap<(u64, Oid), Result<Bytes, ShelfError>>,
 }
 
 impl UncachedReadRequest {
@@ -144,7 +144,7 @@ fn read_with_lookahead<T, R>(
 }
 
 /// The place of a record.
-pub(super) struct RecordLocation<'a> {
+pub(in crate::shelf) struct RecordLocation<'a> {
     pub file_name: &'a str,
     pub oid: Oid,
     pub offset: u64,

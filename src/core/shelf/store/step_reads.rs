@@ -13,8 +13,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::ShelfError;
 use super::prefetch::UncachedReadResult;
+use crate::shelf::ShelfError;
 use crate::storage::{CHECK_BLOCK, DiskError, DiskFile};
 use crate::types::Oid;
 
@@ -23,7 +23,7 @@ const READ_AHEAD_BYTES: u64 = 32 << 10;
 
 /// Whether a read may wait for the disk.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum MayWaitForDisk {
+pub(in crate::shelf) enum MayWaitForDisk {
     Yes,
     /// Fails with `DiskError::NotCached` instead of waiting.
     No,
@@ -31,7 +31,7 @@ pub(super) enum MayWaitForDisk {
 
 /// The data that the loads of the current step share. Holds None outside of a step.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct StepReadCache(Mutex<Option<CachedRead>>);
+pub(in crate::shelf) struct StepReadCache(Mutex<Option<CachedRead>>);
 
 /// The last read and the prefetched data, which are kept during one step.
 #[derive(Default, Serialize, Deserialize)]

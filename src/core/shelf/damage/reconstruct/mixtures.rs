@@ -7,9 +7,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{Patches, image};
-use crate::shelf::{
-    CHAIN_RECORD_LEN, find_flipped_bit, parse_chain_record, read_be_u64_at, verify,
-};
+use crate::shelf::verify;
+use crate::shelf::{CHAIN_RECORD_LEN, find_flipped_bit, parse_chain_record, read_be_u64_at};
 use crate::storage::block_repair::{apply_patches, read_unchecked};
 use crate::storage::{CHECK_BLOCK, DiskError, DiskFile};
 use crate::types::Chain;

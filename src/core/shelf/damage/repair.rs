@@ -14,10 +14,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use sha1::{Digest, Sha1};
 
-use super::scan::{Scan, ScanItem, ScanResumePoint};
-use super::store::Shelf;
-use super::transaction::{announced_len, check_chain, verify};
-use super::{ScanResult, ShelfError, TornTail, blocks_covering};
+use crate::shelf::scan::{Scan, ScanItem, ScanResumePoint};
+use crate::shelf::store::Shelf;
+use crate::shelf::transaction::{announced_len, check_chain, verify};
+use crate::shelf::{ScanResult, ShelfError, TornTail, blocks_covering};
 use crate::storage::block_repair::{
     BLOCK_LINE, BlockPatch, RepairOutcome, apply_patch, read_unchecked,
 };
@@ -251,7 +251,7 @@ fn locate_first_seal(file: &Arc<dyn DiskFile>) -> Option<(u64, Tip)> {
                 seal.get_or_insert((offset, tip));
             }
         });
-        if !matches!(step, Ok(super::ScanStepResult::More)) {
+        if !matches!(step, Ok(crate::shelf::ScanStepResult::More)) {
             break;
         }
     }

@@ -25,7 +25,7 @@ pub(crate) use mixtures::find_single_bit_repair;
 pub use saved::{FilePatches, RESTORED};
 use serde::{Deserialize, Serialize};
 
-use super::ShelfError;
+use crate::shelf::ShelfError;
 use crate::storage::set_aside::{SetAsideFile, SetAsidePiece};
 use crate::storage::{Disk, DiskFile};
 use crate::types::{Generation, Tip};

@@ -4,11 +4,11 @@
 //! An index holds nothing but the results of scans of verified bytes. It is never made from the index
 //! of a file that is in use, so a running node shares no memory with the job, and waits for nothing.
 
-use super::ShelfError;
 use super::index_file::{self, NewlySavedIndex};
-use super::open::ShelfLoader;
-use super::scan::Scan;
-use super::store::{OpenedShelf, Shelf};
+use crate::shelf::ShelfError;
+use crate::shelf::open::ShelfLoader;
+use crate::shelf::scan::Scan;
+use crate::shelf::store::{OpenedShelf, Shelf};
 use crate::storage::{BlockSums, Disk};
 use crate::types::Tip;
 

@@ -8,8 +8,8 @@
 
 use sha1::{Digest, Sha1};
 
-use super::ShelfError;
-use super::transaction::{CHAIN_RECORD_LEN, parse_chain_record, read_be_u64_at};
+use crate::shelf::ShelfError;
+use crate::shelf::transaction::{CHAIN_RECORD_LEN, parse_chain_record, read_be_u64_at};
 use crate::storage::DiskFile;
 use crate::types::{Chain, Tip};
 

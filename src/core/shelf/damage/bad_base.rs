@@ -9,13 +9,13 @@
 //! and all transactions after the base (verified by their chains). The records of the base are not read; the offset map
 //! says which objects exist.
 
-use super::ShelfError;
-use super::offset_map::OffsetMap;
-use super::open::ShelfLoader;
-use super::scan::FIRST_RECORD_OFFSET;
-use super::store::{OpenedShelf, Shelf};
 use super::suspect_blocks::DamageReportingError;
-use super::transaction::read_be_u64_at;
+use crate::shelf::ShelfError;
+use crate::shelf::offset_map::OffsetMap;
+use crate::shelf::open::ShelfLoader;
+use crate::shelf::scan::FIRST_RECORD_OFFSET;
+use crate::shelf::store::{OpenedShelf, Shelf};
+use crate::shelf::transaction::read_be_u64_at;
 use crate::storage::Disk;
 use crate::storage::table_file::DataFileIdentity;
 

@@ -14,7 +14,7 @@ const UNDO_ENTRIES_MAX: usize = 1 << 16;
 
 /// What is needed to take the newest transactions out of the index again.
 #[derive(Default)]
-pub(super) struct IndexUndoLog {
+pub(in crate::shelf) struct IndexUndoLog {
     /// The newest transactions, oldest first.
     transactions: VecDeque<TxUndoEntry>,
     /// The stored objects with their previous offsets, in the order of the records. None if not in the in-memory index.

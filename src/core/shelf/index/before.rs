@@ -13,7 +13,7 @@ const DROPPED_PER_CALL_MAX: usize = 4096;
 
 /// The offsets of replaced versions of objects, for clients that still read an earlier state.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct EarlierVersions {
+pub(in crate::shelf) struct EarlierVersions {
     oldest_readable_seq: Seq,
     /// By object and the transaction that replaced it: the object's offset before that. None: the offset is on the disk
     /// (in the saved index, or else the base), or the object did not exist.

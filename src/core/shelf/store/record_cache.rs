@@ -10,8 +10,8 @@
 
 use std::collections::VecDeque;
 
-use super::oid_map::OidMap;
-use super::transaction::read_be_u64_at;
+use crate::shelf::index::oid_map::OidMap;
+use crate::shelf::transaction::read_be_u64_at;
 use crate::types::Oid;
 
 /// The default of `limits.record_cache_bytes_max`.
@@ -26,7 +26,7 @@ const LEN_BYTES: usize = 8;
 
 /// The cache of records. The default value keeps nothing.
 #[derive(Default)]
-pub(super) struct RecordCache {
+pub(in crate::shelf) struct RecordCache {
     /// Where the record of an object begins, counted through all buffers that this cache has ever had.
     record_positions: OidMap,
     /// The buffers, oldest first.

@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::ShelfError;
-use super::scan::{Scan, ScanItem, ScanStepResult};
+use super::{Scan, ScanItem, ScanStepResult};
+use crate::shelf::ShelfError;
 use crate::storage::Disk;
 use crate::types::{Generation, Tip};
 

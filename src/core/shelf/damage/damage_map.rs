@@ -10,10 +10,10 @@ use std::ops::Range;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
-use super::offset_map::OffsetMap;
-use super::store::Shelf;
-use super::{SealInfo, TransactionSpan};
 use crate::replay_log::record_or_replay;
+use crate::shelf::offset_map::OffsetMap;
+use crate::shelf::store::Shelf;
+use crate::shelf::{SealInfo, TransactionSpan};
 use crate::storage::CHECK_BLOCK;
 use crate::types::{Chain, Oid, Seq, Tip};
 

@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use roaring::RoaringTreemap;
 
-use super::INDEX;
-use super::step_reads::MayWaitForDisk;
+use crate::shelf::INDEX;
+use crate::shelf::store::step_reads::MayWaitForDisk;
 use crate::storage::{DiskError, DiskFile, crc};
 use crate::types::{Oid, Tip};
 
@@ -21,7 +21,7 @@ type Page = [u8; PAGE_BYTES];
 
 /// What is kept in memory for each page: its first oid and its checksum.
 #[derive(Default)]
-pub(super) struct PageOidsAndChecksums {
+pub(in crate::shelf) struct PageOidsAndChecksums {
     first_oids: Vec<u64>,
     checksums: Vec<u32>,
 }
@@ -35,16 +35,20 @@ impl PageOidsAndChecksums {
 
 /// Where the objects that were stored after the base are in the state at `covered_tip`.
 pub struct SavedRecordOffsets {
-    pub(super) covered_tip: Tip,
-    pub(super) oids: RoaringTreemap,
-    pub(super) index_file: Arc<dyn DiskFile>,
-    pub(super) start: u64,
+    pub(in crate::shelf) covered_tip: Tip,
+    pub(in crate::shelf) oids: RoaringTreemap,
+    pub(in crate::shelf) index_file: Arc<dyn DiskFile>,
+    pub(in crate::shelf) start: u64,
     pub(super) directory: PageOidsAndChecksums,
 }
 
 impl SavedRecordOffsets {
     /// The offset of the record of one of `oids`.
-    pub(super) fn record_offset(&self, oid: Oid, wait: MayWaitForDisk) -> Result<u64, DiskError> {
+    pub(in crate::shelf) fn record_offset(
+        &self,
+        oid: Oid,
+        wait: MayWaitForDisk,
+    ) -> Result<u64, DiskError> {
         let page = self.read_page(self.page_number_of(oid), wait)?;
         let offset = parse_oid_runs(&page).find_map(|(first, offsets)| {
             offsets.get(usize::try_from(oid.0.checked_sub(first)?).ok()?).copied()
@@ -53,13 +57,13 @@ impl SavedRecordOffsets {
     }
 
     /// Tells the disk that `record_offset` will be called soon.
-    pub(super) fn hint_read_ahead(&self, oid: Oid) {
+    pub(in crate::shelf) fn hint_read_ahead(&self, oid: Oid) {
         self.index_file
             .will_read(self.page_file_offset(self.page_number_of(oid)), PAGE_BYTES as u64);
     }
 
     /// Calls `visit` with all objects and their offsets, ascending.
-    pub(super) fn for_each(
+    pub(in crate::shelf) fn for_each(
         &self,
         mut visit: impl FnMut(Oid, u64) -> Result<(), DiskError>,
     ) -> Result<(), DiskError> {
@@ -120,7 +124,7 @@ fn parse_oid_runs(page: &Page) -> impl Iterator<Item = (u64, &[[u8; 8]])> {
 }
 
 /// Fills pages, and passes each to `on_page_full`.
-pub(super) struct OffsetPageWriter<F> {
+pub(in crate::shelf) struct OffsetPageWriter<F> {
     on_page_full: F,
     page: Page,
     used_page_bytes: usize,
