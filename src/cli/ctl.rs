@@ -5,47 +5,27 @@
 //! messages to standard error. A command that changes something is never sent twice. If its answer does not arrive, ctl
 //! reports that the outcome is unknown.
 
-mod archive_directory;
-mod authority;
-mod backup;
-mod config;
-mod drain;
-mod generations;
-mod history;
-mod invite;
-mod log;
-mod member;
+mod hosts;
+mod observe;
+mod operate;
 mod options;
-mod orphans;
-mod pack;
-mod pause;
-mod probe;
-mod promote;
-mod record;
-pub mod rescue;
-mod restore;
-mod salvage;
-mod schedule;
-mod status;
-mod support;
-mod top;
-mod undo;
-mod upgrade;
-mod verify;
-mod watch;
-mod what_if;
+pub mod recover;
 
 use std::process::ExitCode;
 use std::time::Duration;
 
+pub use operate::pause::rewrite_pause_node_flag;
 use packmaster_proto::admin::AdminReply;
 pub use packmaster_server::config::OutputFormat;
 use packmaster_server::errln;
 use packmaster_server::system::print_error_and_fail;
-pub use pause::rewrite_pause_node_flag;
 use serde_json::json;
 
+use self::hosts::{authority, invite, member};
+use self::observe::{generations, history, log, probe, record, status, support, top, what_if};
+use self::operate::{config, drain, pack, pause, promote, upgrade, verify};
 use self::options::Options;
+use self::recover::{backup, orphans, rescue, restore, salvage, undo};
 pub use crate::client::{self, Failure};
 use crate::tools::print;
 

@@ -1,0 +1,11 @@
+//! Commands for planned work on a running cluster.
+
+pub(super) mod archive_directory;
+pub(super) mod config;
+pub(super) mod drain;
+pub(super) mod pack;
+pub(super) mod pause;
+pub(super) mod promote;
+pub(super) mod schedule;
+pub(super) mod upgrade;
+pub(super) mod verify;

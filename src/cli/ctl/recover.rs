@@ -1,0 +1,8 @@
+//! Commands that keep data for a loss, and that bring it back.
+
+pub(super) mod backup;
+pub(super) mod orphans;
+pub mod rescue;
+pub(super) mod restore;
+pub(super) mod salvage;
+pub(super) mod undo;
