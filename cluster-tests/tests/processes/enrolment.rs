@@ -22,7 +22,7 @@ use std::fs;
 
 use hosts::{APP, Hosts, wait_for};
 
-use crate::guides::block;
+use crate::operation::guides::block;
 
 /// These hosts have no systemd, so the lines run in terminals, as the README allows. With PACKMASTER_WHEEL, they use
 /// that wheel, installed as the guide says. `deployment/test_systems.py` runs the lines as they are printed.

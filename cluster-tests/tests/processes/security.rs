@@ -3,6 +3,11 @@
 
 mod attacks;
 mod certificates;
+pub mod forged_numbers;
+pub mod fuzz_corpus;
+pub mod garbage_input;
+pub mod host_socket;
+pub mod strangers;
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
@@ -23,7 +28,7 @@ use prost::Message;
 use rustix::process::{Signal, kill_process};
 use serde_json::{Value, json};
 
-use crate::common::typed;
+use crate::support::common::typed;
 
 /// Somebody at the peer port, what it says first, and what it has to hear.
 struct Attack {

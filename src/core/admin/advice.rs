@@ -1,6 +1,6 @@
 //! Chooses the advice of the status: one variant for each kind, which `text` turns into a `NextStep`.
 //!
-//! `cluster-tests/tests/processes/advice.rs` runs the printed commands in the state in which they are given.
+//! `cluster-tests/tests/processes/operation/advice.rs` runs the printed commands in the state in which they are given.
 
 use packmaster_proto::control::{Member, Process};
 

@@ -6,7 +6,7 @@ const JOIN: &str = "packmaster join";
 
 /// What to put before a command, so that its clock is ahead. None without libfaketime.
 fn clock(days: i32) -> Option<String> {
-    let library = crate::wrong_clocks::library()?;
+    let library = crate::copies::wrong_clocks::library()?;
     Some(format!(
         "env LD_PRELOAD={} FAKETIME={days:+}d FAKETIME_DONT_FAKE_MONOTONIC=1",
         library.display()
@@ -62,7 +62,8 @@ fn a_cluster_comes_back_after_a_year_without_its_ca_key() {
     let writers = hosts.writers(1, "w");
     drop(nodes);
     let [_second, third] = [1, 2].map(|host| hosts.start(host, &format!("{later} {JOIN}")));
-    let guide = crate::guides::block("deploy/guides/security.md", "### The CA key is lost");
+    let guide =
+        crate::operation::guides::block("deploy/guides/security.md", "### The CA key is lost");
     let lines = Vec::from_iter(guide.lines().map(|line| line.split("  #").next().unwrap().trim()));
     let [replace, invite, join, remove] = lines[..] else { panic!("{guide}") };
 

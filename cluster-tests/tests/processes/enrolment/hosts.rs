@@ -19,7 +19,7 @@ use serde_json::Value;
 use signal_hook::consts::SIGINT;
 use tempfile::TempDir;
 
-pub use crate::guides::wait_for;
+pub use crate::operation::guides::wait_for;
 
 pub const APP: usize = 3;
 pub const SERVE: &str = "packmaster serve --file site.durus --port 2972";

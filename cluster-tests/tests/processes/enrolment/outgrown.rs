@@ -6,8 +6,8 @@ use cluster_tests::disks::SmallDisk;
 use cluster_tests::stock;
 
 use super::hosts::{APP, Hosts, SERVE, Terminal, wait_for};
-use crate::guides::block;
-use crate::real_faults::small_disks;
+use crate::faults::real_faults::small_disks;
+use crate::operation::guides::block;
 
 const TROUBLE: &str = "deploy/guides/trouble.md";
 const DISK_MIB: u32 = 64;

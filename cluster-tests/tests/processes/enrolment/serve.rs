@@ -3,8 +3,8 @@
 use std::fs;
 
 use super::hosts::{APP, Hosts, SERVE, wait_for};
-use crate::archive_encrypted::{PUBLIC, SECRET};
-use crate::guides::block;
+use crate::copies::archive_encrypted::{PUBLIC, SECRET};
+use crate::operation::guides::block;
 
 /// Adds a key through stock FileStorage.
 const WRITE: &str = "python -c \"from durus.connection import Connection

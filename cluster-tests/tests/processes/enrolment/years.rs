@@ -48,7 +48,7 @@ impl Site {
     /// None if this machine lacks something.
     fn create(slots: u64) -> Option<Site> {
         let hosts = Hosts::new()?;
-        let library = crate::wrong_clocks::library()?;
+        let library = crate::copies::wrong_clocks::library()?;
         let disks: Result<_, _> =
             (0..APP).map(|host| SmallDisk::mount(&hosts.path(host, ""), DISK_MIB)).collect();
         let disks = disks.map_err(|why| print(&format!("SKIPPED: years: no small disks: {why}")));

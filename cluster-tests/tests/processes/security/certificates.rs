@@ -9,7 +9,7 @@ use cluster_tests::cluster::{Builder, Certificates, Cluster};
 use cluster_tests::proxy::Proxy;
 use packmaster::security::{DAY, PemFilePaths, Role};
 
-use crate::advice::line;
+use crate::operation::advice::line;
 
 /// `sign DIRECTORY ISSUER DAYS EXTENSIONS [OPTION]` makes a directory as `packmaster cert` does.
 const OPENSSL: &str = r#"

@@ -1,0 +1,17 @@
+//! Backups, replicas and archives, and the ways back to an earlier state.
+
+pub mod archive;
+pub mod archive_encrypted;
+pub mod backup;
+pub mod backup_rotation;
+pub mod cluster_from_copy;
+pub mod follower;
+pub mod full_archive;
+pub mod lost_archive;
+pub mod own_archive;
+pub mod picky_s3;
+pub mod replicate;
+pub mod restore;
+pub mod undo;
+pub mod way_back;
+pub mod wrong_clocks;

@@ -1,0 +1,17 @@
+//! Nodes, links and files that fail.
+
+pub mod damaged_everywhere;
+pub mod damaged_garbage;
+pub mod durability;
+pub mod failover;
+pub mod late_commands;
+pub mod lost_files;
+pub mod real_faults;
+pub mod reimport;
+pub mod rescue;
+pub mod rot;
+pub mod salvage;
+pub mod saved_index;
+pub mod slow_lines;
+pub mod stalls;
+pub mod vanished_files;

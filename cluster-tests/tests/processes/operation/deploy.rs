@@ -1,0 +1,49 @@
+//! The files in `deploy/` must work with this version of packmaster.
+
+use std::fs;
+
+use cluster_tests::cluster::Builder;
+use packmaster::config::Config;
+use rustix::process::{Signal, kill_process};
+use tempfile::TempDir;
+
+#[test]
+fn configuration_for_three_hosts_is_valid_on_each_host() {
+    let text = include_str!("../../../../deploy/three-hosts/packmaster.toml");
+    for (node, durus) in [("n1", "10.0.0.1:2972"), ("n2", "10.0.0.2:2972"), ("n3", "10.0.0.3:2972")]
+    {
+        // The systemd unit names the node in the same way.
+        let config = Config::parse(text, "packmaster.toml", &[format!("node={node}")]).unwrap();
+        let listen = config.listen.durus[0].to_string();
+        assert_eq!((config.me().name.as_str(), listen.as_str()), (node, durus));
+        assert_eq!(config.members.len(), 3);
+    }
+}
+
+/// Rotates the log as deploy/packages/logrotate does: the file is renamed, then the node gets SIGHUP.
+#[test]
+fn sighup_after_log_rotation_opens_a_new_file() {
+    assert!(
+        include_str!("../../../../deploy/packages/logrotate").contains("--signal=HUP packmaster")
+    );
+    let dir = TempDir::new().expect("create a directory");
+    let (log, old) = (dir.path().join("packmaster.log"), dir.path().join("packmaster.log.1"));
+    let mut cluster =
+        Builder::default().nodes(1).set(&format!("log.file={}", log.display())).start();
+    let epoch = cluster.wait_healthy().epoch;
+    let pid = cluster.nodes[0].pid().expect("the node is running");
+    for signal in [Signal::USR1, Signal::USR2] {
+        kill_process(pid, signal).expect("send a signal that the node ignores");
+    }
+    fs::rename(&log, &old).expect("rename the log");
+    kill_process(pid, Signal::HUP).expect("send SIGHUP");
+    cluster.wait_for("a new log file", 10, |_| log.exists().then_some(()));
+    let of_before = fs::read_to_string(&old).expect("read the old log");
+    assert!(of_before.contains("node is up"), "{of_before}");
+    assert_eq!(cluster.wait_healthy().epoch, epoch, "the process has restarted");
+    assert!(cluster.terminate(0).success());
+    let since = fs::read_to_string(&log).expect("read the new log");
+    assert!(since.contains("stop"), "new lines are missing in the new file: {since}");
+    assert_eq!(fs::read_to_string(&old).expect("read the old log"), of_before);
+    cluster.finish();
+}

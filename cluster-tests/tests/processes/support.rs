@@ -1,0 +1,7 @@
+//! What several tests share, and tests of that.
+
+pub mod common;
+pub mod harness;
+pub mod s3;
+pub mod standby;
+pub mod stock_client;
