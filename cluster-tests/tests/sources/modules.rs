@@ -19,8 +19,7 @@ pub struct Module {
 /// The library or module at this path, and all modules in it.
 pub fn modules_of(path: impl AsRef<Path>) -> Vec<Module> {
     let path = path.as_ref();
-    let inside = ["lib.rs", "mod.rs"].map(|name| path.join(name));
-    let file = inside.into_iter().find(|file| root().join(file).exists());
+    let file = Some(path.join("lib.rs")).filter(|file| root().join(file).exists());
     with_submodules(path.to_owned(), parse(&file.unwrap_or(path.with_extension("rs"))))
 }
 

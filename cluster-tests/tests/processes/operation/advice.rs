@@ -291,10 +291,10 @@ fn proof(advice: &Advice) -> Result<&'static str, &'static str> {
         }
         Advice::VerifyFile { .. } => Err("no test makes a sound disk build a wrong base"),
         Advice::RenewCertificate { .. } => {
-            Ok("security/mod.rs, an_expired_member_keeps_its_connections")
+            Ok("security.rs, an_expired_member_keeps_its_connections")
         }
         Advice::CheckConfiguration { .. } => {
-            Ok("security/mod.rs, renewed_certificates_are_used_without_losing_a_connection")
+            Ok("security.rs, renewed_certificates_are_used_without_losing_a_connection")
         }
         Advice::LookAtKernelLog { .. } => Err("dmesg is not permitted on every machine"),
     }
