@@ -125,7 +125,7 @@ fn refuse_if_node_was_removed(home: &EnrolmentDirectory) -> Result<()> {
 fn refuse_after_leave(home: &EnrolmentDirectory) -> Result<()> {
     home.check_access()?;
     anyhow::ensure!(
-        !home.left().exists(),
+        !home.left().is_file(),
         "`packmaster leave` has written the data of {} into a file for stock Durus, which may have newer commits. To \
          use packmaster again, give that file to `packmaster serve --file`. If it has the old file's name, first run: \
          {}\nTo start this node as it was: mv {} {}",
