@@ -94,7 +94,7 @@ fn a_node_whose_port_is_taken_names_the_old_file_only_if_that_is_in_use() {
         ("other.durus", "choose another port"),
         ("site.durus", "site.durus'. If that is the stock"),
     ] {
-        let _stock = hosts.start(0, &format!("durus -s --file {file} --port 2972"));
+        let _stock = hosts.start(0, &format!("python -m durus -s --file {file} --port 2972"));
         wait_for("the stock server", || hosts.attempt(0, &get("2972")));
         for line in [SERVE, &format!("{SERVE} --host 0.0.0.0"), "packmaster join"] {
             hosts.refuses(0, line, advice);

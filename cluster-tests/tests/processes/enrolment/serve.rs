@@ -7,7 +7,7 @@ use crate::copies::archive_encrypted::{PUBLIC, SECRET};
 use crate::operation::guides::block;
 
 /// Adds a key through stock FileStorage.
-const WRITE: &str = "python -c \"from durus.connection import Connection
+pub const WRITE: &str = "python -c \"from durus.connection import Connection
 c = Connection('site.durus'); c.root[len(c.root)] = 1; c.commit()\"";
 
 #[test]
