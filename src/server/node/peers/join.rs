@@ -42,6 +42,8 @@ use crate::security::{HandshakeError, SecurityError, TransportSecurity, explain}
 /// node's name.
 const ANNOUNCED_UUID_FILE_NAME: &str = "joining";
 const MEMBER_QUERY_INTERVAL: Duration = Duration::from_millis(200);
+/// An invited node is admitted within a few round trips, unless it is refused.
+const INVITED_QUERY_INTERVAL: Duration = Duration::from_millis(50);
 /// Three round trips, for TCP, TLS and the question, and one to spare.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(4 * ROUND_TRIP_MS_MAX);
 
@@ -188,8 +190,13 @@ async fn wait_for_members(
                 if is_joining(config) {
                     let invited = "it was invited, and waits to be admitted".to_owned();
                     let refusal = why_not_admitted().map(|why| format!("{CANNOT_JOIN}: {why}"));
+                    let pause = if refusal.is_some() {
+                        MEMBER_QUERY_INTERVAL
+                    } else {
+                        INVITED_QUERY_INTERVAL
+                    };
                     startup::set_stage_waiting(&refusal.unwrap_or(invited));
-                    sleep(MEMBER_QUERY_INTERVAL).await;
+                    sleep(pause).await;
                     continue;
                 }
                 let name = quoted(&me.name);
