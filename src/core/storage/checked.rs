@@ -11,6 +11,9 @@
 //! * bytes that were read and then verified by a chain or an agreed hash (`vouch`). The entries are made from the bytes
 //!   in memory, never from a second read. A saved index carries them to the next process (`shelf::index::index_file`).
 //!
+//! Once a base has been verified, these entries stand for its hash (`checked_base`). A pack and the indexer then do not
+//! compute that hash again; a scrub does.
+//!
 //! A read first copies the entries and then reads the bytes; appends in the meantime change neither. If a checksum is
 //! wrong, the bytes are read again while writes are blocked, because the first read may have overlapped a write, or the
 //! disk may have returned another place. If it is still wrong, this and all later reads return `DiskError::Rot`, until
