@@ -6,7 +6,7 @@ mod inventory;
 #[cfg(test)]
 mod tests;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -47,8 +47,8 @@ pub(crate) fn running_in(home: &EnrolmentDirectory) -> Option<RunningNode> {
 }
 
 /// The addresses for `ctl`. A stopped node has one too, at which `status --watch` sees it return.
-pub(crate) fn cluster_addresses() -> Result<Vec<String>> {
-    match choose(&inventory(&[]), Purpose::Cluster) {
+pub(crate) fn cluster_addresses(named: &[PathBuf]) -> Result<Vec<String>> {
+    match choose(&inventory(named), Purpose::Cluster) {
         Found(nodes) | Nothing(nodes) => Ok(nodes.iter().filter_map(Entry::address).collect()),
         DefaultPorts(_) => Ok(DEFAULT_PORTS.map(String::from).into()),
         Several(nodes) => bail!(

@@ -1,12 +1,13 @@
 //! The options that all commands of `ctl` have: which nodes to ask, and how.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use packmaster_core::parse;
 use packmaster_server::config::{
     HTTP_PORT, OutputFormat, PEER_PORT, addresses_in, host_and_port, peer_addresses, with_port,
 };
+use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::enrolment::renewal::renew_if_due;
 use packmaster_server::security::{PemFilePaths, TlsOption};
 
@@ -54,11 +55,22 @@ impl Options {
 
     pub(super) fn resolve_node_addresses(&self) -> anyhow::Result<Vec<String>> {
         let given = match &self.config {
-            Some(file) => addresses_in(file)?,
+            Some(file) => match node_directory_of(file) {
+                // Without a certificate, nothing would show that another database has taken the node's port.
+                Some(home) if self.tls.directory().is_none() => host::cluster_addresses(&[home])?,
+                _ => addresses_in(file)?,
+            },
             None => peer_addresses(&self.node),
         };
-        if given.is_empty() { host::cluster_addresses() } else { Ok(given) }
+        if given.is_empty() { host::cluster_addresses(&[]) } else { Ok(given) }
     }
+}
+
+/// The directory of the node for which `serve` or `join` has written this configuration.
+fn node_directory_of(config: &Path) -> Option<PathBuf> {
+    let config = config.canonicalize().ok()?;
+    let home = EnrolmentDirectory::new(config.parent()?).ok()?;
+    (home.has_metadata() && home.configuration() == config).then(|| home.path().to_owned())
 }
 
 /// Validates a list of addresses. It may be empty, since PACKMASTER_NODES may be set but empty.
