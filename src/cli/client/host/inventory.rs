@@ -49,7 +49,7 @@ pub(crate) enum State {
 pub(crate) enum Distance {
     /// The place is in the directory, or has the directory, its imported file or its marker.
     Here,
-    /// It runs, or is a service.
+    /// It runs, is a service, or has its marker in a directory above the place.
     #[default]
     Host,
     /// It is only left over in a directory of the packages.
@@ -102,7 +102,10 @@ pub(crate) fn inventory(named: &[PathBuf]) -> Vec<Entry> {
     let near = near.filter(|path| !path.is_file()).map(|path| (path, Distance::Here));
     let is_service_by_hand = Path::new("/etc/packmaster/packmaster.toml").exists();
     let far = if is_service_by_hand { Distance::Host } else { Distance::Unused };
-    for (path, distance) in near.chain(PACKAGED.map(|path| (path.into(), far))) {
+    let above =
+        here.iter().flat_map(|here| here.ancestors().skip(1)).flat_map(directories_marked_in);
+    let above = above.map(|path| (path, Distance::Host)).filter(|(path, _)| path.exists());
+    for (path, distance) in near.chain(above).chain(PACKAGED.map(|path| (path.into(), far))) {
         let Ok(home) = EnrolmentDirectory::new(&path) else { continue };
         let known_count = all.len();
         let state = entry_of(&mut all, home, distance).state;
