@@ -443,7 +443,7 @@ fn stop_running_node(single: &SingleNodeArgs) -> Result<()> {
     Ok(())
 }
 
-/// A file or an address names a node anywhere on the host. The default port only decides among those that are meant.
+/// A file or an address names a node anywhere on the host. The default port only decides among those that are here.
 fn directory_to_stop(single: &SingleNodeArgs) -> Result<EnrolmentDirectory> {
     let listens = |entry: &Entry| {
         let Some(node) = host::running(entry) else { return false };
@@ -458,7 +458,11 @@ fn directory_to_stop(single: &SingleNodeArgs) -> Result<EnrolmentDirectory> {
     if !has_port && single.file.is_none() && single.address.is_empty() {
         match host::choose(&all, Purpose::Node) {
             Choice::Found(nodes) if nodes[0].distance != Distance::Here => all = nodes,
-            Choice::Several(nodes) if nodes.iter().any(listens) => all = nodes,
+            Choice::Several(nodes)
+                if nodes[0].distance == Distance::Here && nodes.iter().any(listens) =>
+            {
+                all = nodes
+            }
             _ => return host::choose_directory(&all, Purpose::Node),
         }
     }
