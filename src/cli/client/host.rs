@@ -101,7 +101,7 @@ pub(crate) fn describe(entry: &Entry) -> String {
     let start = unit.map(|unit| unit.systemctl_command_line("start"));
     let start = start.unwrap_or_else(|| format!("packmaster join --data {path}"));
     let is_running = entry.socket.is_some() || process::find_pid_using(home).is_some();
-    home.removal_notice().or(missing).or(denied).unwrap_or_else(|| match entry.state {
+    home.removal_notice().or(missing).or(denied).or_else(|| copy_notice(home)).unwrap_or_else(|| match entry.state {
         State::Missing => format!(
             "{path} is missing, or has no node: mount its disk, or put it back. If it is lost, see \"A missing data \
              directory\" in guides/install.md"
@@ -115,5 +115,14 @@ pub(crate) fn describe(entry: &Entry) -> String {
         _ if is_running => format!("{title} runs in {path}. {reason}"),
         _ if StatusKind::of(&reason) == CannotStart => format!("The service of {title} {reason}"),
         _ => format!("{title} does not run. To start it: {start}"),
+    })
+}
+
+/// A warning, if this directory is a copy that has never run, and its original still exists.
+pub(crate) fn copy_notice(home: &EnrolmentDirectory) -> Option<String> {
+    let original = EnrolmentDirectory::new(&home.read_node().ok()?.data).ok()?;
+    let [copy, path] = [home, &original].map(|one| quoted(&one.path().to_string_lossy()));
+    (!original.is_same(home) && original.is_copy_of(home)).then(|| {
+        format!("{copy} is a copy of {path}, and may lack commits. That is where the node has run")
     })
 }

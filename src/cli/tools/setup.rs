@@ -139,6 +139,9 @@ fn refuse_after_leave(home: &EnrolmentDirectory) -> Result<()> {
 
 /// Writes the node's configuration with up-to-date paths, since the directory may have been moved.
 fn write_node_config(home: &EnrolmentDirectory, raw: RawConfig) -> Result<()> {
+    if let Some(notice) = crate::client::host::copy_notice(home) {
+        packmaster_server::errln!("warning: {notice}");
+    }
     Ok(home.write_node(&with_data_and_tls_paths(home, raw))?)
 }
 

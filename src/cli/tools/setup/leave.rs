@@ -142,6 +142,9 @@ fn refuse_copied_node_directory(home: &EnrolmentDirectory) -> Result<()> {
             quoted_path(original.path())
         );
     }
+    if let Some(notice) = host::copy_notice(home) {
+        bail!(notice);
+    }
     Ok(())
 }
 
