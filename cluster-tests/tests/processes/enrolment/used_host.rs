@@ -21,7 +21,7 @@ fn shop_and_blog(hosts: &mut Hosts) -> [Terminal; 2] {
 fn beside_a_file_every_command_means_its_node_in_any_state() {
     let Some(mut hosts) = Hosts::new() else { return };
     let [mut shop, _blog] = shop_and_blog(&mut hosts);
-    for command in ["leave", "join", "service --print"] {
+    for command in ["leave", "join", "service --print", "serve --stop"] {
         let printed = hosts.refuses(0, &format!("packmaster {command}"), "name one of these");
         assert!(printed.contains("disk/shop") && printed.contains("blog/data"), "{printed}");
     }
@@ -51,6 +51,25 @@ fn beside_a_file_every_command_means_its_node_in_any_state() {
     assert!(!hosts.wait_healthy(0, 1).paused);
     assert_eq!(hosts.type_in(0, &get("2972")), "blog");
     hosts.type_in(0, "cd shop; packmaster serve --stop --port 2972");
+}
+
+#[test]
+fn a_stopped_database_is_not_replaced_by_its_copy_or_by_the_heir_of_its_ports() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    hosts.type_in(0, "mkdir -p shop/logs blog copies");
+    start(&mut hosts, 0, "packmaster serve --file shop/shop.durus").stop();
+    let _blog = start(&mut hosts, 0, "packmaster serve --file blog/blog.durus");
+    hosts.refuses(0, "env -C shop/logs packmaster leave", "name one of these");
+    hosts.refuses(0, "env -C shop/logs packmaster status", "several clusters");
+    let pause =
+        |name| format!("packmaster ctl pause --config {name}/{name}.packmaster/packmaster.toml");
+    hosts.refuses(0, &pause("shop"), "shop.packmaster");
+    assert!(!hosts.wait_healthy(0, 1).paused);
+    hosts.type_in(0, &pause("blog"));
+    hosts.type_in(0, "cp -a shop/shop.packmaster copies");
+    for command in ["status", "leave"] {
+        hosts.refuses(0, &format!("env -C copies packmaster {command}"), "is a copy of");
+    }
 }
 
 #[test]
