@@ -726,7 +726,7 @@ fn a_late_change_of_a_setting_or_of_oids_is_refused() {
     };
     let first_rate = trace.now(set("1000"));
     trace.ok(set("2000"));
-    trace.late(&first_rate, "look at `packmaster ctl config show`");
+    trace.late(&first_rate, "packmaster ctl config show");
     let block = complete_legacy_command(&trace.state, oids(1, 5000));
     trace.ok(oids(1, 1000));
     trace.late(&block, "decided on oid limit 0, but it is 1000");
