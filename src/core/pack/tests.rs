@@ -281,9 +281,9 @@ fn bytes_are_counted_and_an_abandoned_build_removes_its_file() {
         most = most.max(job.moved() - moved);
         moved = job.moved();
     }
-    // The whole file is read. The kept objects are read by both walks, written, and read back.
+    // The whole file is read. The kept objects are read by the one walk, written, and read back.
     let (file, base) = (shelf.tip().offset, get(&disk, "g").len() as u64);
-    assert!((file + 3 * base..file + 5 * base).contains(&moved), "{moved} of {file} and {base}");
+    assert!((file + 2 * base..file + 3 * base).contains(&moved), "{moved} of {file} and {base}");
     assert!(most <= 7_000_000, "a step of {most} bytes can't be paced");
     let mut job =
         Job::Build(BuildBaseJob::new("f".into(), Generation(2), Seq(2), Seq(2), "h".into()));
