@@ -32,7 +32,7 @@ def install_after_trials(site):
     directories = [node['data_dir'] for node in site.status(site.db1)['nodes']]
     assert directories == [f'/var/lib/packmaster-shop-n{number}' for number in (1, 2, 3)], directories
     succeeds(site.db2, join_command(site, '--proxy') + ' --service --port 2990')
-    root(site.db2, 'systemctl start packmaster-backup && ls /var/backups/packmaster/shop*')
+    root(site.db2, 'systemctl start packmaster-backup && ls /var/backups/packmaster/backup-*')
 
 
 def root_is_kept_out(site):
