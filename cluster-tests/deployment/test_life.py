@@ -273,6 +273,8 @@ def mistakes(life):
 
 def unit_of_previous_release(life):
     host = life.app
+    # Beside the directory of the former proxy, `status` would mean that proxy's cluster.
+    life.sh(host, 'rm -r shop-proxy1.proxy')
     life.pip_install(host, previous_release())
     life.sh(host, 'packmaster serve --file /srv/old.durus >log 2>&1 & until grep -q "serving as master" log; do sleep 0.1; done')
     life.sh(host, f'packmaster serve --stop; {SUDO} service /srv/old.packmaster')
