@@ -8,7 +8,30 @@ use clap::error::ErrorKind;
 /// Stands for a `{value}` of a format string, or for a word such as `NODE`.
 const HOLE: &str = "\0";
 /// One of these must fit each hole. A hole may also hold options, or a verb.
-const FILLINGS: [&str; 8] = ["1", "", "1h", "db1:3972", "info", "replace", "status", "adopt"];
+const FILLINGS: [&str; 10] =
+    ["1", "", "1h", "db1:3972", "info", "replace", "status", "adopt", "admin", "show"];
+/// What follows `packmaster` in strings that advise no whole command, each with its file.
+const NO_ADVICE: [(&str, &str); 14] = [
+    // sentences, and the first lines of formats
+    ("import_mark.rs", "has imported a file into a data directory"),
+    ("creation_mark.rs", "has a database in this directory"),
+    (
+        "replicate/serve.rs",
+        "on that host does not know this request and is probably an older version",
+    ),
+    ("archive/object.rs", "archive 2"),
+    ("cut_back.rs", "orphan 1"),
+    ("block_repair.rs", "rot 1"),
+    // the name of a command
+    ("security/command.rs", "cert"),
+    ("cli/ctl.rs", "ctl"),
+    ("next_step.rs", "ctl "),
+    ("drill/archive.rs", "ctl config set"),
+    ("replicate/serve.rs", "source"),
+    ("service/user.rs", "node"),
+    ("tools/replay.rs", "replay"),
+    ("scan/base.rs", "shelf import"),
+];
 
 #[derive(Debug)]
 struct Found {
@@ -26,17 +49,22 @@ fn product_files(dir: &Path) -> Vec<PathBuf> {
     files.filter(|path| path.extension().is_some_and(|extension| extension == "rs")).collect()
 }
 
-/// The code without comments and tests, in one line, with continued strings joined.
+/// The code without comments and tests, in one line, with continued strings joined. A value that follows a
+/// string in HTML becomes a hole.
 fn code_in(text: &str) -> String {
     let lines = text.lines().take_while(|line| *line != "mod tests {").map(str::trim_start);
     let lines = lines.filter(|line| !line.starts_with("//"));
     let joined =
         lines.map(|line| line.strip_suffix('\\').map_or(format!("{line}\n"), str::to_owned));
-    String::from_iter(joined).replace("(\n", "(").replace("\\\"", "'").replace("\\n", "\n")
+    String::from_iter(joined)
+        .replace("(\n", "(")
+        .replace("\\\"", "'")
+        .replace("\\n", "\n")
+        .replace(" \" (", " {}\" (")
 }
 
 fn commands_in(code: &str) -> Vec<Found> {
-    let ends = ["\"", "`", "\n", " #", ";", " &&", " |", " >", ")", ". ", ", "];
+    let ends = ["\"", "`", "\n", " #", ";", " &", "|", " >", ")", ". ", ", "];
     let first_command = |text: &str| {
         let end = ends.iter().filter_map(|end| text.find(end)).min().unwrap_or(text.len());
         text[..end].trim_end_matches('.').to_owned()
@@ -55,6 +83,10 @@ fn commands_in(code: &str) -> Vec<Found> {
     }
     // `packmaster ctl: ...` begins an error.
     found.retain(|command| !command.arguments.contains(": ") && !command.arguments.is_empty());
+    // Neither a release nor a line of usage is a command.
+    found.retain(|command| {
+        !command.arguments.starts_with("0.") && !command.arguments.contains("[OPTIONS]")
+    });
     found
 }
 
@@ -72,9 +104,21 @@ fn words_with_holes(arguments: &str) -> Vec<String> {
     words.map(|word| if is_name(word) { HOLE.into() } else { word.replace('\'', "") }).collect()
 }
 
+fn parser_error(words: &[String]) -> Option<clap::Error> {
+    let words = words.iter().map(String::as_str).filter(|word| !word.is_empty());
+    let line = ["packmaster"].into_iter().chain(words).map(Into::into).collect();
+    crate::parse_command_line(packmaster::ctl::member_as_argument(line)).err()
+}
+
 /// The parser's error, unless some filling of the holes is accepted.
 fn parse(words: &[String], is_in_sentence: bool) -> Result<(), String> {
     if let Some(at) = words.iter().position(|word| word.contains(HOLE)) {
+        // No filling repairs a wrong word before it, and trying them all would take hours.
+        let wrong =
+            [ErrorKind::InvalidSubcommand, ErrorKind::UnknownArgument, ErrorKind::ValueValidation];
+        if parser_error(&words[..at]).is_some_and(|error| wrong.contains(&error.kind())) {
+            return parse(&words[..at], is_in_sentence);
+        }
         let attempt = |filling: &str| {
             let mut words = words.to_vec();
             words[at] = words[at].replacen(HOLE, filling, 1);
@@ -85,13 +129,14 @@ fn parse(words: &[String], is_in_sentence: bool) -> Result<(), String> {
             result.or_else(|error| attempt(filling).map_err(|_| error))
         });
     }
-    let words = words.iter().map(String::as_str).filter(|word| !word.is_empty());
-    let line = ["packmaster"].into_iter().chain(words).map(Into::into).collect();
-    let Err(error) = crate::parse_command_line(packmaster::ctl::member_as_argument(line)) else {
-        return Ok(());
-    };
+    let Some(error) = parser_error(words) else { return Ok(()) };
     match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => Ok(()),
+        ErrorKind::InvalidValue
+            if is_in_sentence && words.last().is_some_and(|word| word.starts_with("--")) =>
+        {
+            Ok(())
+        }
         ErrorKind::MissingRequiredArgument
         | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand
             if is_in_sentence =>
@@ -115,7 +160,10 @@ fn every_advised_command_is_accepted_by_the_parser() {
     let mut count = 0;
     let mut errors = Vec::new();
     for file in product_files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src")) {
-        let commands = commands_in(&code_in(&fs::read_to_string(&file).unwrap()));
+        let mut commands = commands_in(&code_in(&fs::read_to_string(&file).unwrap()));
+        commands.retain(|found| {
+            !NO_ADVICE.iter().any(|(name, text)| file.ends_with(name) && found.arguments == *text)
+        });
         count += commands.len();
         errors.extend(errors_in(&commands).iter().map(|why| format!("{}: {why}", file.display())));
     }
