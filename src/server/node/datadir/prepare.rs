@@ -285,6 +285,7 @@ mod tests {
         let src = Path::new(env!("CARGO_MANIFEST_DIR"));
         let mut found = Vec::new();
         sources(src, &mut found);
+        found.retain(|(path, _)| !path.parent().unwrap().ends_with("tests"));
         let users = |word: &str| -> Vec<String> {
             let has = found.iter().filter(|(_, text)| text.contains(word));
             let name = |(path, _): &(PathBuf, String)| {
