@@ -80,6 +80,10 @@ impl PackOutputWriter {
             Some((hash, _)) => hash.update(&self.buf),
             None => {
                 self.file.write_at(self.buffer_start_offset, &self.buf)?;
+                if self.idle_file.is_some() && !self.buf.is_empty() {
+                    // The disk works while the next buffer is filled, and the sync has less to wait for.
+                    self.file.start_writing(self.buffer_start_offset, self.buf.len() as u64);
+                }
                 self.unsynced_bytes += self.buf.len() as u64;
             }
         }
