@@ -31,6 +31,8 @@ use crate::system::lock;
 
 /// The pause between rounds of background work while the node is not ready yet.
 const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The same while the node gets its first copy of the data.
+const JOIN_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// For this long a failed refresh is repeated without a warning: the node may not have heard from the others yet.
 const NO_WARNINGS_AFTER_START: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -110,7 +112,12 @@ pub(in crate::node) async fn run_background(
                 result => failures.log_if_changed(result, &this.log),
             }
         }
-        sleep(if console.is_some() { STARTUP_POLL_INTERVAL } else { POLL_INTERVAL }).await;
+        let pause = match (&joining, &console) {
+            (Some(_), _) => JOIN_POLL_INTERVAL,
+            (None, Some(_)) => STARTUP_POLL_INTERVAL,
+            (None, None) => POLL_INTERVAL,
+        };
+        sleep(pause).await;
     }
 }
 

@@ -15,10 +15,11 @@ use crate::enrolment::call::{call, send_node_request};
 use crate::enrolment::home::EnrolmentDirectory;
 use crate::enrolment::{EnrolmentError, Result};
 use crate::outln;
+use crate::runtime::backoff::Backoff;
 use crate::security::entry;
 use crate::system::lock;
 
-const ADMISSION_RETRY_INTERVAL: Duration = Duration::from_millis(200);
+const ADMISSION_RETRY: Backoff = Backoff::from_millis(20, 1000);
 /// Refusals are not reported for this long, since the first ones only mean that the cluster has not heard of this node.
 const IGNORE_REFUSALS_FOR: Duration = Duration::from_secs(4);
 
@@ -44,14 +45,15 @@ pub(in crate::node) fn ask_for_admission(config: &Config, log: &Logger) -> std::
     let peer = config.me().peer.clone();
     let keep_asking = move || {
         let began = Instant::now();
+        let mut retry = ADMISSION_RETRY;
         while let Err(error) = request_admission_once(&home, &peer) {
             let why = Some(error.to_string());
             if began.elapsed() >= IGNORE_REFUSALS_FOR && why != why_not_admitted() {
                 warn!(log, "this node cannot join yet"; "why" => %error);
                 *lock(&ADMISSION_REFUSAL_REASON) = why;
             }
-            let factor = if began.elapsed() < IGNORE_REFUSALS_FOR { 1 } else { 5 };
-            std::thread::sleep(ADMISSION_RETRY_INTERVAL * factor);
+            std::thread::sleep(retry.pause);
+            retry = retry.doubled();
         }
         *lock(&ADMISSION_REFUSAL_REASON) = None;
     };
