@@ -6,6 +6,7 @@ pub mod backoff;
 pub(crate) mod first_process;
 pub(crate) mod last_signals;
 pub mod process_info;
+pub(crate) mod pulse_clock;
 mod quantum;
 pub mod reactor;
 pub(crate) mod readers;

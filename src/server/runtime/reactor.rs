@@ -125,6 +125,11 @@ impl InputSender {
         self.enqueue_and_wake(QueueEntry::Resume(id));
     }
 
+    /// Whether the core's thread waits for an input.
+    pub(crate) fn is_core_asleep(&self) -> bool {
+        self.is_asleep.load(Ordering::Relaxed)
+    }
+
     fn enqueue_and_wake(&self, queued: QueueEntry) {
         // Fails only if the core has ended, when it no longer matters.
         let _ = self.queue.send(queued);

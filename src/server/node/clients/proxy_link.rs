@@ -26,15 +26,20 @@ use tokio::time::sleep;
 
 use crate::net::bind::{AcceptedStream, ClientSocket};
 use crate::net::frame::{self, FrameError, FrameParseOutcome, FrameReader};
+use crate::runtime::pulse_clock::until_next_pulse;
 use crate::runtime::reactor::{self, InputSender, ReadStatus, SocketInputSource};
 use crate::security::{MaybeTlsStream, TlsRecordCodec};
-use crate::system::lock;
+use crate::system::{lock, wall_us};
 
 /// Bytes that are encrypted and written at a time.
 const WRITE_CHUNK_BYTES: usize = 128 << 10;
-/// An idle core ends a round every 25 ms. A core that has ended no round for this long is busy.
+/// A core that does not doze ends a round every 25 ms. If it has ended none for this long, it is busy.
 const CORE_BUSY_THRESHOLD: Duration = Duration::from_millis(30);
 const BUSY_MESSAGE_INTERVAL: Duration = Duration::from_millis(15);
+/// If proxies have got nothing but pongs for this long, the core may doze, and is only checked with each pulse.
+const PROXIES_IDLE_AFTER: Duration = Duration::from_millis(900);
+/// A core that has just woken ends an ordinary round within this time.
+const SHORT_ROUND: Duration = Duration::from_millis(5);
 
 /// All open links of this process.
 #[derive(Clone)]
@@ -43,7 +48,14 @@ pub struct ProxyLinks {
     last_link_id: Arc<AtomicU64>,
     to_core: InputSender,
     unsent_bytes_max: usize,
-    last_core_flush_time: Arc<Mutex<Instant>>,
+    last_rounds: Arc<Mutex<LastRounds>>,
+}
+
+/// When the core has last ended a round.
+struct LastRounds {
+    any: Instant,
+    /// A round that had more than pongs for a proxy.
+    with_work: Instant,
 }
 
 /// One open connection between a proxy and a node.
@@ -82,7 +94,10 @@ impl ProxyLinks {
             last_link_id: Arc::default(),
             to_core,
             unsent_bytes_max,
-            last_core_flush_time: Arc::new(Mutex::new(Instant::now())),
+            last_rounds: Arc::new(Mutex::new(LastRounds {
+                any: Instant::now(),
+                with_work: Instant::now(),
+            })),
         }
     }
 
@@ -133,8 +148,16 @@ impl ProxyLinks {
         frame::encode(&LinkMessage { incarnation: 0, kind: Some(Kind::Busy(Busy {})) }, &mut busy);
         let busy = busy.freeze();
         while sends_busy.wait_for(|sends| *sends).await.is_ok() {
-            sleep(BUSY_MESSAGE_INTERVAL).await;
-            if lock(&self.last_core_flush_time).elapsed() >= CORE_BUSY_THRESHOLD {
+            if lock(&self.last_rounds).with_work.elapsed() < PROXIES_IDLE_AFTER {
+                sleep(BUSY_MESSAGE_INTERVAL).await;
+            } else {
+                sleep(until_next_pulse(wall_us())).await;
+                if self.to_core.is_core_asleep() {
+                    continue;
+                }
+                sleep(SHORT_ROUND).await;
+            }
+            if lock(&self.last_rounds).any.elapsed() >= CORE_BUSY_THRESHOLD {
                 link.send(busy.clone(), self.unsent_bytes_max)?;
             }
         }
@@ -196,11 +219,12 @@ impl Link {
 pub struct Outbox {
     links: ProxyLinks,
     pending_frames_by_link: BTreeMap<LinkId, BytesMut>,
+    has_more_than_pongs: bool,
 }
 
 impl Outbox {
     pub fn new(links: ProxyLinks) -> Outbox {
-        Outbox { links, pending_frames_by_link: BTreeMap::new() }
+        Outbox { links, pending_frames_by_link: BTreeMap::new(), has_more_than_pongs: false }
     }
 
     pub fn send(&mut self, link: LinkId, message: &LinkMessage) {
@@ -210,6 +234,7 @@ impl Outbox {
             link.sends_busy_messages
                 .send_if_modified(|sends| std::mem::replace(sends, pong.sends_busy) != *sends);
         }
+        self.has_more_than_pongs |= !matches!(message.kind, Some(Kind::Pong(_)));
         frame::encode(message, self.pending_frames_by_link.entry(link).or_default());
     }
 
@@ -221,7 +246,12 @@ impl Outbox {
     }
 
     pub fn flush(&mut self) {
-        *lock(&self.links.last_core_flush_time) = Instant::now();
+        let mut rounds = lock(&self.links.last_rounds);
+        rounds.any = Instant::now();
+        if std::mem::take(&mut self.has_more_than_pongs) {
+            rounds.with_work = rounds.any;
+        }
+        drop(rounds);
         while let Some((id, bytes)) = self.pending_frames_by_link.pop_first() {
             let link = lock(&self.links.open_links).get(&id).cloned();
             if let Some(link) = link

@@ -28,7 +28,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
-use packmaster_core::delays::{BUSY_PULSE_EVERY_MS, PULSE_EVERY_MS};
+use packmaster_core::delays::BUSY_PULSE_EVERY_MS;
 use packmaster_core::node::io::{LANES, SMALL_COMMIT_BYTES_MAX, is_caused_by_clients, lane};
 use packmaster_core::types::NodeId;
 use packmaster_proto::control::peer_message::Kind;
@@ -49,9 +49,10 @@ use crate::net::frame;
 use crate::net::route::{ConnectFailure, PeerConnector};
 use crate::net::sockets::ShutdownReceiver;
 use crate::node::clients::limits::{self, LimitHitCounters};
+use crate::runtime::pulse_clock::until_next_pulse;
 use crate::runtime::reactor::InputSender;
 use crate::security::TransportSecurity;
-use crate::system::lock;
+use crate::system::{lock, wall_us};
 
 mod dial;
 mod elsewhere;
@@ -436,13 +437,17 @@ async fn wait_for_batch_with_pulses(
     while gate.sends_keepalives.load(Ordering::Acquire) {
         let is_busy = gate.fast_keepalives_left.load(Ordering::Relaxed) > 0;
         gate.fast_keepalives_left.fetch_sub(is_busy.into(), Ordering::Relaxed);
-        let after_ms = if is_busy { BUSY_PULSE_EVERY_MS } else { PULSE_EVERY_MS };
-        let pause = Duration::from_millis(after_ms);
+        let pause = if is_busy {
+            Duration::from_millis(BUSY_PULSE_EVERY_MS)
+        } else {
+            until_next_pulse(wall_us())
+        };
         if timeout(pause, queued.recv_many(batch, BATCH_MESSAGES_MAX)).await.is_ok() {
             return Ok(());
         }
         let mut pulse = BytesMut::new();
-        let kind = Some(Kind::Pulse(Pulse { after_ms: after_ms as u32, ..Pulse::default() }));
+        let kind =
+            Some(Kind::Pulse(Pulse { after_ms: pause.as_millis() as u32, ..Pulse::default() }));
         frame::encode(&PeerMessage { kind }, &mut pulse);
         line.send(&pulse).await?;
     }
