@@ -402,6 +402,12 @@ mutants! {
     SnapshotOnlyAtFollowedNode: "all nodes keep the versions of a proxy's snapshots", "packmaster 0.5.0";
     PreferenceEndsSnapshot: "a proxy postpones a move to a better node that cannot read a snapshot", "packmaster 0.5.0";
     RebaseRaisesAlarm: "an election that waits for a rebase raises no alarm", "packmaster 0.5.0";
+    // Idle nodes.
+    IdleNodeRepeatsAll: "an idle node repeats its heartbeats less often", "packmaster 0.5.0";
+    IdleNodeNeverDozes: "an idle node does its periodic work when pulses wake it", "packmaster 0.5.0";
+    IdleStatusGrowsOld: "an idle node sends its report at least once a second", "design";
+    DozeLosesTicks: "a dozing node counts all of Raft's ticks", "design";
+    DozesBesideSilentPeer: "a node stops dozing before a silent peer is overdue", "design";
 }
 
 #[cfg(debug_assertions)]

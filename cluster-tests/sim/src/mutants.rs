@@ -326,6 +326,11 @@ impl MutantTestSetup {
             M::LateBeatBelieved => Options::with_late_beats(),
             M::SilenceNeverWidens => Options::with_stalls(),
             M::ElectionsCostNothing => Options::with_questions(),
+            M::IdleNodeRepeatsAll
+            | M::IdleNodeNeverDozes
+            | M::IdleStatusGrowsOld
+            | M::DozeLosesTicks
+            | M::DozesBesideSilentPeer => Options::with_idleness(),
             M::CutOffStaysReady => Options::with_cuts(),
             M::QuietLaneIgnored | M::LinksNotProbed | M::CutOffElectedAgain => {
                 Options::with_hindrance(StallScenario::Master)

@@ -50,6 +50,8 @@ pub struct Options {
     pub records: bool,
     /// Processes send pulses (keepalives), so that the silence timeout adapts. It adapts after a second.
     pub pulses: bool,
+    /// The run ends with a time in which nothing happens (`world::idle`).
+    pub ends_idle: bool,
     /// The pulses have a newer version than in 0.2.0, so nodes probe a silent master.
     pub asks_master: bool,
     /// Nodes and proxies assess their peers by progress. Otherwise they use heartbeats alone, as in 0.3.0.
@@ -196,6 +198,7 @@ impl Default for Options {
             gives_up: false,
             records: false,
             pulses: false,
+            ends_idle: false,
             asks_master: false,
             judges_progress: false,
             obstacles: false,
@@ -361,6 +364,11 @@ impl Options {
     /// Like `with_stalls`, and a silent master is probed.
     pub fn with_questions() -> Options {
         Options { asks_master: true, ..Options::with_stalls() }
+    }
+
+    /// Pulses and no faults, and at the end no clients.
+    pub fn with_idleness() -> Options {
+        Options { ends_idle: true, ..Options::with_questions() }
     }
 
     /// No faults except this hindrance at the end.

@@ -18,6 +18,7 @@ mod events;
 mod filling;
 mod full_disks;
 mod host;
+mod idle;
 mod inject;
 mod late_beats;
 mod liveness;
@@ -155,6 +156,7 @@ pub struct World {
     elections: Vec<u64>,
     /// When each election began, and whether an administrator had asked for it.
     fences: Vec<(u64, bool)>,
+    idle_watch: Option<idle::IdleWatch>,
     /// With `late_beats`: the last heartbeat of each process, by node and boot.
     last_heartbeats: BTreeMap<(usize, u64), PeerMessage>,
     /// The send times of the commits that are not answered yet.
@@ -303,6 +305,7 @@ impl World {
             raft_leaders: BTreeMap::new(),
             elections: Vec::new(),
             fences: Vec::new(),
+            idle_watch: None,
             last_heartbeats: BTreeMap::new(),
             sent_at: BTreeMap::new(),
             all_since: None,

@@ -191,6 +191,16 @@ impl PeerHealthTable {
         newly_overdue
     }
 
+    /// Whether there are peers, and each has sent a pulse within `pulse_ms` and another message within `message_ms`.
+    pub(crate) fn are_all_heard(&self, pulse_ms: u64, message_ms: u64, now: Now) -> bool {
+        let has_pulse = |pulses: &KeepaliveTiming| pulses.silent_ms(now) < pulse_ms;
+        let is_heard = |peer: &PeerHealthRecord| {
+            now.since_ms(peer.last_heard) < message_ms
+                && peer.keepalive_timing.as_ref().is_some_and(has_pulse)
+        };
+        !self.peers.is_empty() && self.peers.values().all(is_heard)
+    }
+
     /// Whether the peer has been silent for longer than its pulses allow. It may still count as alive.
     pub fn is_overdue(&self, id: NodeId) -> bool {
         self.peers.get(&id).is_some_and(|peer| peer.is_overdue)

@@ -98,6 +98,10 @@ impl KeepaliveTiming {
         timing.silence_adapts_after_ms.is_some_and(|calm_ms| measured_ms >= calm_ms)
     }
 
+    pub(super) fn silent_ms(&self, now: Now) -> u64 {
+        now.since_ms(self.last_pulse_time)
+    }
+
     fn late_ms(&self, at: Now) -> u64 {
         at.since_ms(self.last_pulse_time).saturating_sub(PULSE_EVERY_MS)
     }

@@ -3,6 +3,7 @@
 //!
 //! If several handlers must act in a certain order, that order is defined here and nowhere else.
 
+mod doze;
 mod flips;
 pub(super) mod heartbeat;
 mod replicated_state;
@@ -18,6 +19,7 @@ use packmaster_proto::control::{PeerMessage, Seen};
 use packmaster_proto::proxy::{LinkMessage, link_message};
 use serde::{Deserialize, Serialize};
 
+use self::doze::InputWeight;
 use self::heartbeat::{basic_heartbeat, heartbeat_for_own_status, heartbeat_with_report};
 use super::handlers::clients::DurusClientHandler;
 use super::handlers::file_check::FilePresenceChecker;
@@ -35,6 +37,7 @@ use super::handlers::role::{Role, confirm};
 use super::handlers::scrub::ScrubScheduler;
 use super::handlers::{admin, copies, heartbeats};
 use crate::admin::dispatch::{AdminHandlerKind as Handler, handler_of};
+use crate::delays::RetryTimer;
 use crate::node::state::{
     Action, BadMessage, Context, DiskTaskPurpose, Event, HandlerResult, IgnoreReason, Input,
     JobPurpose, LoopbackMessage, PollTiming, archive, consensus, jobs, local_file, members, peers,
@@ -114,6 +117,8 @@ pub struct Core {
     pub(super) cx: Context,
     /// Work remains from the last step, so the next step is due at once.
     pub(super) has_more_work: bool,
+    /// When the last input arrived that keeps this node from dozing.
+    pub(super) last_work: RetryTimer,
     pub(super) last_step_cost: StepCostCounters,
     pub(super) role: Role,
     pub(super) clients: DurusClientHandler,
@@ -167,12 +172,15 @@ impl Core {
         mem::swap(&mut self.cx.actions, out);
         time::set_step_time(now, &mut self.cx);
         self.cx.file.shelf().keep_reads(true);
-        let needs_no_poll = input.is_only_sign_of_life() && peers::is_idle(&self.cx);
+        let needs_no_poll =
+            input.is_only_sign_of_life() && peers::is_idle(&self.cx) && !self.cx.peers.is_dozing();
+        let weight = InputWeight::of(&input, &self.cx);
+        self.note_input(weight);
         self.on_input(input);
         self.deliver_events();
         match poll {
             PollTiming::Now if needs_no_poll => peers::probe_silent_master(&mut self.cx),
-            PollTiming::Now => self.poll_all_handlers(),
+            PollTiming::Now => self.poll_or_doze(weight),
             PollTiming::Later => self.has_more_work = true,
         }
         self.cx.file.shelf().keep_reads(false);
@@ -314,8 +322,7 @@ impl Core {
                 break;
             }
         }
-        let is_serving = self.clients.is_serving();
-        self.proxies.poll(is_serving, self.clients.is_sampling_activity(), &mut self.cx);
+        self.poll_proxies();
         self.cx.file.discard_stale_pieces();
         if let Some(master) = self.role.as_master_mut() {
             master.note_opening_progress(&mut self.cx);
@@ -334,6 +341,11 @@ impl Core {
         // No event is left for the next step.
         self.deliver_events();
         local_file::assert_positions_within_file(&self.cx);
+    }
+
+    fn poll_proxies(&mut self) {
+        let is_serving = self.clients.is_serving();
+        self.proxies.poll(is_serving, self.clients.is_sampling_activity(), &mut self.cx);
     }
 
     fn poll_controller(&mut self) {

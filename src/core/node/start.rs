@@ -274,6 +274,7 @@ fn assemble_core(
         indexer: indexer::Indexer::new(file.shelf()),
         file_checker: file_check::FilePresenceChecker::new(now),
         has_more_work: false,
+        last_work: Default::default(),
         controller_runner: ControllerRunner::default(),
         heartbeat_sender: heartbeats::HeartbeatSender::default(),
         admin: admin::AdminRequestHandler::default(),

@@ -249,10 +249,13 @@ impl Driver {
 
     /// Like `tick`, but a leader sends heartbeats only once in `every_ticks`.
     pub(crate) fn tick_with_fewer_heartbeats(&mut self, every_ticks: usize) {
+        let earlier = self.raw_node.raft.msgs.len();
         self.tick();
         let raft = &mut self.raw_node.raft;
         if !raft.election_elapsed.is_multiple_of(every_ticks) {
-            raft.msgs.retain(|message| message.get_msg_type() != MessageType::MsgHeartbeat);
+            let mut new = raft.msgs.split_off(earlier);
+            new.retain(|message| message.get_msg_type() != MessageType::MsgHeartbeat);
+            raft.msgs.append(&mut new);
         }
     }
 
@@ -614,6 +617,11 @@ fn may_send_before_durable(message: &Message) -> bool {
 /// Whether the sender wants to become leader.
 pub fn asks_for_vote(message: &RaftMessage) -> bool {
     let kinds = [MessageType::MsgRequestVote, MessageType::MsgRequestPreVote];
+    kinds.iter().any(|kind| *kind as u32 == message.msg_type)
+}
+
+pub(crate) fn is_heartbeat_or_its_answer(message: &RaftMessage) -> bool {
+    let kinds = [MessageType::MsgHeartbeat, MessageType::MsgHeartbeatResponse];
     kinds.iter().any(|kind| *kind as u32 == message.msg_type)
 }
 

@@ -37,6 +37,9 @@ impl World {
             self.hosts[from].remembers = promises.collect();
             self.check_no_false_stall(from, beat);
         }
+        if let Some(watch) = &mut self.idle_watch {
+            watch.on_send((from, to), &message, self.now);
+        }
         self.keep_beat(from, &message);
         self.ledger.is_sent_when_missing(from, &message, self.sent_again_bytes_max());
         if !self.all_ever {

@@ -110,6 +110,9 @@ impl World {
         let at = clocks.at(now + round.took_us, started_us);
         if at.mono_us >= process.core.deadline() {
             round.step(process, at, Input::Tick, PollTiming::Now, &mut out);
+            if let Some(watch) = &mut self.idle_watch {
+                *watch.timer_wake_ups.entry(node).or_default() += 1;
+            }
         }
         process.round_us = if round.is_felt() { round.took_us } else { 0 };
         if round.is_felt() {

@@ -27,6 +27,9 @@ impl World {
         // The election that ends a pack would be taken for a replacement of the master.
         let is_packed = self.until(self.now + PACKED_US, |world| !world.ledger.is_packing());
         assert!(is_packed, "violated Liveness: a pack does not end in a run without faults");
+        if self.options.ends_idle {
+            return self.last_idleness();
+        }
         if self.options.asks_master {
             return self.last_questions();
         }

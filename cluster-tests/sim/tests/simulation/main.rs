@@ -142,6 +142,7 @@ short_and_long!(
     planned_work_under_faults,
     silence_adapts_to_how_punctual_the_master_was,
     silence_adapts_under_faults,
+    idle_nodes_are_cheap_and_alert,
     two_data_nodes_and_a_witness_under_faults,
     four_data_nodes_and_a_witness_under_faults,
     disks_are_lost_and_reset_while_members_change,
@@ -266,6 +267,11 @@ fn planned_work_under_faults(length: Length) {
 fn silence_adapts_to_how_punctual_the_master_was(length: Length) {
     length.all_happen(&Options::with_stalls(), 12, &["election: overdue", "stalls tolerated"]);
     length.all_happen(&Options::with_questions(), 8, &["silent master asked", "stalls tolerated"]);
+}
+
+fn idle_nodes_are_cheap_and_alert(length: Length) {
+    length.all_happen(&Options::with_idleness(), 16, &["idle nodes watched"]);
+    length.all_happen(&Options { nodes: 5, ..Options::with_idleness() }, 4, &[]);
 }
 
 /// With pulses, masters and Raft leaders are replaced sooner, also needlessly. No property depends on that.

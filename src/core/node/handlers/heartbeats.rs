@@ -49,7 +49,9 @@ impl HeartbeatSender {
         match self.last_sent_at {
             Some(sent) if cx.is_heartbeat_requested() => sent.mono_us + HEARTBEAT_GAP_US_MIN,
             Some(sent) if peers::is_idle(cx) => {
-                sent.mono_us + peers::idle_heartbeat_ms(&cx.setup.timing) * 1000
+                // A dozing node sends with the pulse that is nearest to that time.
+                let early_us = cx.peers.timer_slack_us() / 2;
+                sent.mono_us + peers::idle_heartbeat_ms(&cx.setup.timing) * 1000 - early_us
             }
             Some(sent) => sent.mono_us + cx.setup.timing.beat_ms * 1000,
             None => 0,
@@ -240,7 +242,11 @@ impl HeartbeatSender {
 }
 
 fn report_interval_ms(cx: &Context) -> u64 {
-    if peers::is_idle(cx) { IDLE_REPORT_EVERY_MS } else { REPORT_EVERY_MS }
+    match peers::is_idle(cx) {
+        true if mutant!(IdleStatusGrowsOld) => 2 * IDLE_REPORT_EVERY_MS,
+        true => IDLE_REPORT_EVERY_MS,
+        false => REPORT_EVERY_MS,
+    }
 }
 
 fn other_members(cx: &Context) -> Vec<NodeId> {

@@ -10,12 +10,17 @@ type Deadline = fn(&Core) -> Option<u64>;
 /// cannot be done yet from being retried at once.
 const TIMERS: [(Deadline, u64); 16] = [
     (|core| core.has_more_work.then_some(0), 0),
-    (|core| Some(core.cx.raft.tick_due_us()), 0),
+    (|core| Some(core.cx.raft.tick_due_us() + core.cx.peers.timer_slack_us()), 0),
     (|core| consensus::next_campaign_us(&core.cx), 0),
-    (|core| Some(core.heartbeat_sender.next_heartbeat_us(&core.cx)), 0),
+    (
+        |core| {
+            Some(core.heartbeat_sender.next_heartbeat_us(&core.cx) + core.cx.peers.timer_slack_us())
+        },
+        0,
+    ),
     (|core| core.cx.peers.health().master_check_due_us(), 0),
     (|core| core.clients.next_client_deadline_us(&core.cx), 0),
-    (|core| core.proxies.next_poll_us(), 0),
+    (|core| Some(core.proxies.next_poll_us()?.saturating_add(core.cx.peers.timer_slack_us())), 0),
     (|core| core.role.as_open_master()?.is_building_large_commit().then_some(0), 0),
     (|core| core.clients.next_master_request_us(), 1000),
     (|core| local_file::rechain_due_us(&core.cx), 1000),

@@ -7,6 +7,7 @@ use packmaster_proto::control::{Beat, CertificateReport, EnrolmentReport, PeerMe
 use packmaster_proto::replication::Register;
 use serde::{Deserialize, Serialize};
 
+use crate::delays::DOZE_SLACK_MS;
 use crate::durus::{MasterAnswer, SessionHost, TurnGrant};
 use crate::failover::flow::StallDetector;
 use crate::failover::health::{PeerHealthTable, PeerLiveness};
@@ -23,7 +24,7 @@ mod flow;
 mod idle;
 
 pub use flow::{check_links_for_stalls, flow_report};
-pub use idle::idle_heartbeat_ms;
+pub use idle::{can_pulses_replace_timers, idle_heartbeat_ms, is_repeated};
 
 /// What this node has observed of the other nodes, and what it reports to them about its certificates.
 #[derive(Serialize, Deserialize)]
@@ -31,6 +32,8 @@ pub struct Peers {
     health: PeerHealthTable,
     stall_detector: StallDetector,
     idle_detector: idle::IdleDetector,
+    /// The pulses of the peers take the place of periodic timers (`router::doze`).
+    is_dozing: bool,
     last_stall_check: flow::StallCheckResult,
     /// What peers claim, if a single message does not prove it.
     unproved_claims: PeerClaimCounter,
@@ -55,6 +58,7 @@ impl Peers {
             health: PeerHealthTable::new(ids, now),
             stall_detector: StallDetector::default(),
             idle_detector: idle::IdleDetector::default(),
+            is_dozing: false,
             last_stall_check: flow::StallCheckResult::default(),
             unproved_claims: PeerClaimCounter::default(),
             oddities: PeerOddityLog::default(),
@@ -74,6 +78,16 @@ impl Peers {
     getters!(as_ref own_certificate_report: CertificateReport, builtin_ca_report: EnrolmentReport);
     getters!(ref health: PeerHealthTable, unproved_claims: PeerClaimCounter, oddities: PeerOddityLog);
     getters!(ref awaited_seq_by_node: BTreeMap<NodeId, Seq>);
+    getters!(copy is_dozing: bool);
+
+    pub fn set_dozing(&mut self, is_dozing: bool) {
+        self.is_dozing = is_dozing;
+    }
+
+    /// For how long a periodic timer that is due waits for a pulse, in microseconds.
+    pub fn timer_slack_us(&self) -> u64 {
+        if self.is_dozing { DOZE_SLACK_MS * 1000 } else { 0 }
+    }
 
     pub fn health_mut(&mut self) -> &mut PeerHealthTable {
         &mut self.health
@@ -109,7 +123,9 @@ impl Peers {
 
 /// Whether this node has had no news for its peers for a while (`idle`).
 pub fn is_idle(cx: &Context) -> bool {
-    cx.peers.idle_detector.is_idle(cx.now) && !cx.is_heartbeat_requested()
+    cx.peers.idle_detector.is_idle(cx.now)
+        && !cx.is_heartbeat_requested()
+        && !mutant!(IdleNodeRepeatsAll)
 }
 
 /// Notes what this node's heartbeat says now. No node is idle during an election or a pack.

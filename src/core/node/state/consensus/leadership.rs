@@ -17,26 +17,31 @@ const IDLE_HEARTBEATS_PER_TIMEOUT: u64 = 4;
 /// Counts Raft's ticks, replaces a leader whose process is gone, and resigns if this node's disk hangs.
 pub fn poll_raft_clock(cx: &mut Context) {
     let waits_until_us = apply_campaign_backoff(cx);
-    if cx.now.mono_us >= cx.raft.tick_due_us {
-        peers::detect_overdue_peers((cx.now.mono_us - cx.raft.tick_due_us) / 1000, cx);
+    if let Some(waited_us) = cx.now.mono_us.checked_sub(cx.raft.tick_due_us) {
+        let tick_us = cx.setup.timing.raft_tick_ms * 1000;
+        // Time for which the node has dozed counts towards Raft's timeouts. Time for which it was suspended does not.
+        let dozed_us = waited_us.min(cx.peers.timer_slack_us());
+        let ticks = if !mutant!(DozeLosesTicks) { 1 + dozed_us / tick_us } else { 1 };
+        peers::detect_overdue_peers((waited_us - dozed_us) / 1000, cx);
         peers::check_links_for_stalls(cx);
         // Without ticks this node never campaigns.
         if !voter::must_stay_silent(cx) && cx.now.mono_us >= waits_until_us {
-            if peers::is_idle(cx) {
-                let every_ticks =
-                    cx.setup.timing.raft_election_ticks.div_ceil(IDLE_HEARTBEATS_PER_TIMEOUT);
-                cx.raft.driver.tick_with_fewer_heartbeats(every_ticks as usize);
-            } else {
-                cx.raft.driver.tick();
-            }
+            (0..ticks).for_each(|_| tick(cx));
         }
-        // A late tick counts as one tick, so that the time for which the process was suspended does not count towards
-        // Raft's timeouts.
-        cx.raft.tick_due_us = cx.now.mono_us + cx.setup.timing.raft_tick_ms * 1000;
+        cx.raft.tick_due_us = cx.now.mono_us + tick_us - dozed_us % tick_us;
     }
     peers::probe_silent_master(cx);
     campaign_if_leader_is_dead(cx);
     yield_lead_if_disk_hangs(cx);
+}
+
+fn tick(cx: &mut Context) {
+    if peers::is_idle(cx) {
+        let every_ticks = cx.setup.timing.raft_election_ticks.div_ceil(IDLE_HEARTBEATS_PER_TIMEOUT);
+        cx.raft.driver.tick_with_fewer_heartbeats(every_ticks as usize);
+    } else {
+        cx.raft.driver.tick();
+    }
 }
 
 /// When this node campaigns next, in microseconds of the monotonic clock. None while it must not.

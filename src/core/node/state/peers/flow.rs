@@ -63,8 +63,8 @@ fn feed_stall_detector(own: &FlowReport, limits: StallTimeouts, cx: &mut Context
     let now = cx.now;
     let timing = &cx.setup.timing;
     // Time in which this node itself has stalled does not count.
-    let elapsed_ms =
-        now.since_ms(cx.peers.last_stall_check.checked_at).min(2 * timing.raft_tick_ms);
+    let elapsed_ms_max = 2 * timing.raft_tick_ms + cx.peers.timer_slack_us() / 1000;
+    let elapsed_ms = now.since_ms(cx.peers.last_stall_check.checked_at).min(elapsed_ms_max);
     cx.peers.last_stall_check.checked_at = now;
     let heard_ms = HEARD_WITHIN_HEARTBEATS * timing.beat_ms;
     // No link is checked while this node takes no part, because the other nodes may ignore such a node, or a new one.

@@ -8,11 +8,14 @@ use packmaster_proto::control::Beat;
 use serde::{Deserialize, Serialize};
 
 use super::flow::HEARD_WITHIN_HEARTBEATS;
+use crate::delays::{IDLE_AFTER_MS, PULSE_EVERY_MS};
 use crate::failover::controller::Timing;
-use crate::types::Now;
+use crate::node::state::Context;
+use crate::types::{NodeId, Now};
 
-/// Until then a heartbeat is repeated at the full rate, in case that it was lost.
-const IDLE_AFTER_MS: u64 = 1000;
+/// No node dozes beside a peer whose last pulse is this old. With a tick and `DOZE_SLACK_MS`, that is still less than
+/// the shortest time after which a peer is overdue.
+const MISSED_PULSE_MS: u64 = 2 * PULSE_EVERY_MS;
 
 #[derive(Default, Serialize, Deserialize)]
 pub struct IdleDetector {
@@ -44,13 +47,36 @@ pub fn idle_heartbeat_ms(timing: &Timing) -> u64 {
     heard_ms.min(timing.silence_ms / 3).max(timing.beat_ms)
 }
 
-/// Clears the numbers that change by themselves. What a node concludes from them has fields of its own.
+/// Whether a peer's heartbeat says the same as its last one, apart from gauges and the report.
+pub fn is_repeated(from: NodeId, beat: &Beat, cx: &Context) -> bool {
+    let essence = |beat: &Beat| without_gauges(beat.clone(), &cx.setup.timing);
+    cx.peers
+        .health
+        .heartbeat(from)
+        .is_some_and(|last| last.written_seq == beat.written_seq && essence(last) == essence(beat))
+}
+
+/// Whether all peers are punctual, and the configured limits leave time to wait for their pulses (`router::doze`).
+pub fn can_pulses_replace_timers(cx: &Context) -> bool {
+    let timing = &cx.setup.timing;
+    let usual = Timing::default();
+    let has_time = idle_heartbeat_ms(timing) >= idle_heartbeat_ms(&usual)
+        && timing.raft_tick_ms == usual.raft_tick_ms
+        && timing.raft_election_ticks >= usual.raft_election_ticks;
+    let heard_ms = idle_heartbeat_ms(timing) + timing.beat_ms;
+    has_time
+        && (cx.peers.health.are_all_heard(MISSED_PULSE_MS, heard_ms, cx.now)
+            || mutant!(DozesBesideSilentPeer))
+}
+
+/// Clears the report, and the numbers that change by themselves. What follows from them has fields of its own.
 fn without_gauges(mut beat: Beat, timing: &Timing) -> Beat {
     for view in &mut beat.views {
         if view.silent_ms < idle_heartbeat_ms(timing) + timing.beat_ms {
             view.silent_ms = 0;
         }
     }
+    beat.report = None;
     beat.free_bytes = 0;
     if let Some(space) = &mut beat.space {
         space.commit_bytes = 0;
