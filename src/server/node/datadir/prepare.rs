@@ -329,6 +329,7 @@ mod tests {
                     "enrolment/token.rs",
                     "security/pem.rs",
                     "disk/posix.rs",
+                    "disk/posix/file.rs",
                     "disk/private.rs",
                     "disk/release.rs",
                     "node/datadir/prepare.rs",
