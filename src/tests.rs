@@ -11,7 +11,7 @@ const HOLE: &str = "\0";
 const FILLINGS: [&str; 10] =
     ["1", "", "1h", "db1:3972", "info", "replace", "status", "adopt", "admin", "show"];
 /// What follows `packmaster` in strings that advise no whole command, each with its file.
-const NO_ADVICE: [(&str, &str); 14] = [
+const NO_ADVICE: [(&str, &str); 13] = [
     // sentences, and the first lines of formats
     ("import_mark.rs", "has imported a file into a data directory"),
     ("creation_mark.rs", "has a database in this directory"),
@@ -30,7 +30,6 @@ const NO_ADVICE: [(&str, &str); 14] = [
     ("replicate/serve.rs", "source"),
     ("service/user.rs", "node"),
     ("tools/replay.rs", "replay"),
-    ("scan/base.rs", "shelf import"),
 ];
 
 #[derive(Debug)]

@@ -157,10 +157,10 @@ fn describe_non_shelf_file(head: &[u8]) -> &'static str {
             "is empty, which stock Durus takes for a new database; to start without data, leave out import and --file"
         }
         [b'D', b'F', b'S', b'2', b'0', ..] => {
-            "is a DFS20 file, an older format of Durus; to convert it: packmaster shelf import"
+            "is a DFS20 file, an older format of Durus; to convert it: packmaster shelf import OLD NEW.durus"
         }
         [b'S', b'Q', b'L', b'i', b't', b'e', ..] => {
-            "is an SQLite database; to convert an SQLite storage of Durus: packmaster shelf import"
+            "is an SQLite database; to convert an SQLite storage of Durus: packmaster shelf import OLD NEW.durus"
         }
         _ => "is not a Durus file: it does not begin with SHELF-1",
     }
