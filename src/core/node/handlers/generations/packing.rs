@@ -207,7 +207,8 @@ impl GenerationHandler {
                 if is_restore && was_building && why.output_file_error().is_none() =>
             {
                 if matches!(why, BaseDefect::Job(JobError::BuildsDiffer)) {
-                    slog::crit!(cx.log, "restore: this node has built a wrong base, and drops it"; "why" => %why);
+                    slog::crit!(cx.log, "restore: this node has built a wrong base, and drops it. Check its memory \
+                        and its disk"; "why" => %why);
                 } else {
                     slog::warn!(cx.log, "restore: this node can't build the base"; "why" => why.text_for_operator());
                 }
