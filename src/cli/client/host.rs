@@ -101,7 +101,8 @@ pub(crate) fn describe(entry: &Entry) -> String {
     let start = unit.map(|unit| unit.systemctl_command_line("start"));
     let start = start.unwrap_or_else(|| format!("packmaster join --data {path}"));
     let is_running = entry.socket.is_some() || process::find_pid_using(home).is_some();
-    home.removal_notice().or(missing).or(denied).or_else(|| copy_notice(home)).unwrap_or_else(|| match entry.state {
+    let copied = || Some(copy_notice(home, &original_of_copy(home)?));
+    home.removal_notice().or(missing).or(denied).or_else(copied).unwrap_or_else(|| match entry.state {
         State::Missing => format!(
             "{path} is missing, or has no node: mount its disk, or put it back. If it is lost, see \"A missing data \
              directory\" in guides/install.md"
@@ -118,11 +119,15 @@ pub(crate) fn describe(entry: &Entry) -> String {
     })
 }
 
-/// A warning, if this directory is a copy that has never run, and its original still exists.
-pub(crate) fn copy_notice(home: &EnrolmentDirectory) -> Option<String> {
-    let original = EnrolmentDirectory::new(&home.read_node().ok()?.data).ok()?;
-    let [copy, path] = [home, &original].map(|one| quoted(&one.path().to_string_lossy()));
-    (!original.is_same(home) && original.is_copy_of(home)).then(|| {
-        format!("{copy} is a copy of {path}, and may lack commits. That is where the node has run")
-    })
+/// The directory of which this stopped one is a copy: one that a process or service uses, or where the node last ran.
+pub(crate) fn original_of_copy(home: &EnrolmentDirectory) -> Option<EnrolmentDirectory> {
+    let last_used = EnrolmentDirectory::new(&home.read_node().ok()?.data).ok();
+    let in_use = processes_and_services().into_iter().filter_map(|entry| entry.home);
+    let is_original = |other: &EnrolmentDirectory| !other.is_same(home) && other.is_copy_of(home);
+    in_use.chain(last_used).find(is_original).filter(|_| running_in(home).is_none())
+}
+
+pub(crate) fn copy_notice(copy: &EnrolmentDirectory, original: &EnrolmentDirectory) -> String {
+    let [copy, original] = [copy, original].map(|home| quoted(&home.path().to_string_lossy()));
+    format!("{copy} is a copy of {original}, and may lack commits")
 }

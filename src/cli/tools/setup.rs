@@ -139,7 +139,8 @@ fn refuse_after_leave(home: &EnrolmentDirectory) -> Result<()> {
 
 /// Writes the node's configuration with up-to-date paths, since the directory may have been moved.
 fn write_node_config(home: &EnrolmentDirectory, raw: RawConfig) -> Result<()> {
-    if let Some(notice) = crate::client::host::copy_notice(home) {
+    if let Some(original) = crate::client::host::original_of_copy(home) {
+        let notice = crate::client::host::copy_notice(home, &original);
         packmaster_server::errln!("warning: {notice}");
     }
     Ok(home.write_node(&with_data_and_tls_paths(home, raw))?)

@@ -67,7 +67,10 @@ fn dissolve_cluster_and_export(args: &Args) -> Result<()> {
             "{notice}\nTo end the cluster, run `packmaster leave` on the host of a remaining member"
         );
     }
-    refuse_copied_node_directory(&home)?;
+    if let Some(original) = host::original_of_copy(&home) {
+        let notice = host::copy_notice(&home, &original);
+        bail!("{notice}. To leave: packmaster leave --data {}", quoted_path(original.path()));
+    }
     let raw = home.read_node()?;
     let usual = || home.path().with_file_name(format!("{}-stock.durus", raw.cluster));
     let file = args.file.clone().unwrap_or_else(usual);
@@ -126,25 +129,6 @@ fn dissolve_cluster_and_export(args: &Args) -> Result<()> {
     }
     print_cleanup_commands(&home, leftovers);
     Leftovers::delete_saved_file(&home);
-    Ok(())
-}
-
-fn refuse_copied_node_directory(home: &EnrolmentDirectory) -> Result<()> {
-    let is_original = |other: &EnrolmentDirectory| !other.is_same(home) && other.is_copy_of(home);
-    let mut used = host::processes_and_services().into_iter().filter_map(|entry| entry.home);
-    if let Some(original) = used.find(is_original)
-        && host::running_in(home).is_none()
-    {
-        bail!(
-            "{} is a copy of the directory of {}, and may lack commits. To leave: packmaster leave --data {}",
-            home.path().display(),
-            original.title(),
-            quoted_path(original.path())
-        );
-    }
-    if let Some(notice) = host::copy_notice(home) {
-        bail!(notice);
-    }
     Ok(())
 }
 
