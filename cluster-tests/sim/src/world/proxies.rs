@@ -448,6 +448,12 @@ impl World {
             {
                 "proxy's client has an oid that a restore needs"
             }
+            () if reason.contains("back to its former object")
+                && self.restorer.has_asked_for_older_file
+                && self.ledger.is_packing() =>
+            {
+                "proxy's client has an oid that a restore needs"
+            }
             () if is(CloseReason::ProxyInOtherCluster) && self.options.rescue => {
                 "client of a proxy in another cluster"
             }

@@ -31,6 +31,8 @@ pub(super) struct RestoreAndArchiveState {
     archived: u64,
     /// Whether `keep.bytes` was ever requested. That limit may remove files that the archive still needs.
     pub(super) is_limited: bool,
+    /// Whether a state before a pack was ever requested. The master protects its oids before any base is built.
+    pub(super) has_asked_for_older_file: bool,
     /// The simulated storage of the archive does not answer.
     is_stalled: bool,
     /// Node, generation and base hash of the files that were current while their nodes knew of the archive.
@@ -65,6 +67,7 @@ impl World {
         let Kind::Seal { generation, .. } = seal.kind else {
             unreachable!("a file begins with a seal")
         };
+        self.restorer.has_asked_for_older_file |= seal.chain != states[states.len() - 1].1.chain;
         let (base_hash, chain) = (seal.chain.to_vec().into(), tx.chain.to_vec().into());
         let source =
             RestoreSource { generation, base_hash, seq: tx.seq, chain, ..Default::default() };
