@@ -101,6 +101,8 @@ impl World {
         let watch = self.idle_watch.take().expect("it was set");
         for (link, last) in watch.last_message_time.iter().filter(|(link, _)| link.0 == slave) {
             let after_us = watch.overdue_time.get(link).and_then(|at| at.checked_sub(*last));
+            // The observer's clock may drift.
+            let after_us = after_us.map(|us| self.hosts[link.1].clocks.mono_after(us));
             assert!(
                 after_us.is_some_and(|us| us <= OVERDUE_US),
                 "violated IdleIsAlert: a stopped slave is overdue after {after_us:?} us"
