@@ -2,7 +2,8 @@
 //! Options: `--objects`, `--rounds`, `--seconds` (of idleness), `--old`.
 //!
 //! Packs run on idle nodes, beside `shelf pack` of the first build. During joins and a rebase, one client commits every
-//! 10 ms. The traffic is all that passes loopback, so nothing else may run.
+//! 10 ms. For a second rebase, the node has a file system of its own, in `/dev/shm`. The traffic is all that passes
+//! loopback, so nothing else may run.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -18,7 +19,7 @@ use crate::support::invited::InvitedCluster;
 use crate::support::{Options, etcd, large};
 
 pub const PARTS: &[&str] = &["packs", "idle"];
-const PACK_ROWS: [&str; 9] = [
+const PACK_ROWS: [&str; 10] = [
     "shelf pack, s",
     "the pack of one node, s",
     "  times shelf pack (target 2.5)",
@@ -28,13 +29,16 @@ const PACK_ROWS: [&str; 9] = [
     "a rebase, s",
     "longest commit during two joins, ms (target 50)",
     "longest commit during the rebase, ms (target 50)",
+    "  if the node has its own file system",
 ];
-const IDLE_ROWS: [&str; 5] = [
+const IDLE_ROWS: [&str; 7] = [
     "an idle node, % of a processor",
     "an idle member of etcd",
     "  their ratio (target 1)",
     "traffic with one proxy, KiB/s (target 20)",
     "traffic of etcd",
+    "etcd with an election timeout of 100 ms, %",
+    "  its traffic",
 ];
 /// After this time, a node has saved its index.
 const SETTLE: Duration = Duration::from_secs(2);
@@ -53,18 +57,28 @@ pub fn run(options: &Options) {
     if options.wants("idle") {
         assert!(etcd::version().is_some(), "etcd is not installed");
         let cost = |pids: &[u32]| idle_cost(pids, options.seconds(10.0));
-        let [etcd_percent, etcd_traffic] = etcd::while_idle(cost);
+        let [[etcd_percent, etcd_traffic], [tuned_percent, tuned_traffic]] =
+            etcd::TIMINGS.map(|(_, flags)| etcd::while_idle(flags, cost));
         large::compare(options, IDLE_ROWS, rounds, |program, _| {
             let mut cluster = InvitedCluster::single(program, None);
             (1..3).for_each(|node| cluster.join(node));
             let [percent, traffic] = cost(&cluster.node_pids());
-            [percent, etcd_percent, percent / etcd_percent, traffic, etcd_traffic]
+            [
+                percent,
+                etcd_percent,
+                percent / etcd_percent,
+                traffic,
+                etcd_traffic,
+                tuned_percent,
+                tuned_traffic,
+            ]
         });
     }
 }
 
-fn packs(program: &Path, first_build: &Path, file: &Path) -> [f64; 9] {
+fn packs(program: &Path, first_build: &Path, file: &Path) -> [f64; 10] {
     let dir = tempfile::tempdir_in(stock::target_dir()).expect("create a directory");
+    let apart = tempfile::tempdir_in("/dev/shm").expect("create a directory");
     settle();
     let (offline, _) = large::pack(first_build, file, &dir.path().join("packed"));
     let pack = |cluster: &InvitedCluster| {
@@ -76,9 +90,14 @@ fn packs(program: &Path, first_build: &Path, file: &Path) -> [f64; 9] {
     let [(join, first_ms), (_, second_ms)] =
         [1, 2].map(|node| beside_commits(cluster.proxy, || cluster.join(node)));
     let three = pack(&cluster);
-    cluster.stop_last_node();
-    pack(&cluster);
-    let (rebase, rebase_ms) = beside_commits(cluster.proxy, || cluster.start_node(2, "join"));
+    let [(rebase, rebase_ms), (_, apart_ms)] = [None, Some(apart.path())].map(|parent| {
+        cluster.stop_last_node();
+        parent.inspect(|parent| cluster.move_node(2, parent));
+        pack(&cluster);
+        // The other nodes remove an old file first.
+        settle();
+        beside_commits(cluster.proxy, || cluster.start_node(2, "join"))
+    });
     [
         offline,
         one,
@@ -89,6 +108,7 @@ fn packs(program: &Path, first_build: &Path, file: &Path) -> [f64; 9] {
         rebase,
         first_ms.max(second_ms),
         rebase_ms,
+        apart_ms,
     ]
 }
 
@@ -103,7 +123,7 @@ fn seconds(work: impl FnOnce()) -> f64 {
     began.elapsed().as_secs_f64()
 }
 
-/// Returns the seconds of the work, and the milliseconds of the longest commit meanwhile.
+/// Returns the seconds of the work, and the milliseconds of the longest commit meanwhile or just after it.
 fn beside_commits(proxy: SocketAddr, work: impl FnOnce()) -> (f64, f64) {
     let mut client = Client::connect(proxy).expect("connect");
     let Ok(Loaded::Record(root)) = client.load(0) else { panic!("there is no root") };
@@ -122,6 +142,8 @@ fn beside_commits(proxy: SocketAddr, work: impl FnOnce()) -> (f64, f64) {
         longest * 1e3
     });
     let took = seconds(work);
+    // After a rebase, the node removes an old file.
+    sleep(SETTLE);
     IS_WORKING.store(false, Ordering::Relaxed);
     (took, writer.join().expect("the client sees no error"))
 }

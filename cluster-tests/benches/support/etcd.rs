@@ -72,8 +72,8 @@ pub fn pause_ms(flags: &[&str], signal: Signal) -> f64 {
 }
 
 /// Calls `measure` with the process ids of an idle cluster.
-pub fn while_idle<T>(measure: impl FnOnce(&[u32]) -> T) -> T {
-    let cluster = Etcd::start(&[]);
+pub fn while_idle<T>(flags: &[&str], measure: impl FnOnce(&[u32]) -> T) -> T {
+    let cluster = Etcd::start(flags);
     cluster.wait_for_leader();
     measure(&Vec::from_iter(cluster.members.iter().map(Child::id)))
 }

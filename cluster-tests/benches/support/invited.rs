@@ -60,6 +60,13 @@ impl InvitedCluster {
         node.kill().and_then(|()| node.wait()).expect("stop the node");
     }
 
+    /// Moves the directory of a stopped node into `parent`, and leaves a link.
+    pub fn move_node(&self, node: u16, parent: &Path) {
+        let [from, to] = [self.dir.path(), parent].map(|dir| dir.join(node.to_string()));
+        assert!(Command::new("mv").args([&from, &to]).status().is_ok_and(|end| end.success()));
+        std::os::unix::fs::symlink(to, from).expect("link the directory");
+    }
+
     pub fn start_node(&mut self, node: u16, command: &str) {
         let [durus, peer, http] = [0, 1, 2].map(|index| self.ports.port(3 * node + index));
         let addresses = format!("--port {durus} --peer 127.0.0.1:{peer} --http 127.0.0.1:{http}");
