@@ -61,13 +61,12 @@ fn check_systemd_can_run_binary() -> Result<()> {
     let is_enforcing =
         std::fs::read("/sys/fs/selinux/enforce").is_ok_and(|mode| mode.starts_with(b"1"));
     let stderr = String::from_utf8_lossy(&done.stderr);
-    let cause = if is_enforcing {
-        "SELinux lets no service run a program in a home directory"
-    } else {
-        stderr.lines().next().unwrap_or_default().trim_end_matches('.')
-    };
+    let cause = stderr.lines().next().unwrap_or_default().trim_end_matches('.');
+    let hint = "; SELinux lets no service run a program in a home directory";
+    let hint = if is_enforcing { hint } else { "" };
     bail!(
-        "systemd cannot run {} ({cause}). Install the package or the tarball, and repeat the command with that program",
+        "systemd cannot run {} ({cause}{hint}). Install the package or the tarball, and repeat the command with that \
+         program",
         program.display()
     )
 }
