@@ -174,7 +174,7 @@ impl PackProgressWatcher {
             ("was cancelled", "Start")
         };
         Some(format!(
-            "the pack {ended}: {} (decision {}). The old generation stays in use, and nothing is lost. {start} \
+            "the pack {ended}: {} (decision {}). The old generation stays in use, unchanged. {start} \
              the pack again with `packmaster ctl pack`.",
             without_pack_id(&cancel.why),
             cancel.number

@@ -139,7 +139,7 @@ impl Advice {
             }
             PackAgain { why } => ctl(
                 "pack --wait",
-                format!("the last pack has failed: {why}. No data is harmed. Fix the cause, and then pack again"),
+                format!("the last pack has failed: {why}. It has changed no data. Fix the cause, and pack again"),
             ),
             MeasureDisk { at, ms } => {
                 let then = "If the columns bi or bo are high, find what else uses the disk, or set pack.rate; \
