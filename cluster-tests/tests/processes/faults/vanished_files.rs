@@ -1,4 +1,4 @@
-//! Files that are removed, renamed or replaced under running nodes, while stock clients work.
+//! Files that are removed, renamed, replaced or truncated under running nodes, while stock clients work.
 //!
 //! No client may lose its connection. The files must be restored before anything more is acknowledged. Nodes that are
 //! killed afterwards must start with all data, even if all nodes were hit and their open files were the only copies.
@@ -8,6 +8,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use cluster_tests::client::Client;
 use cluster_tests::cluster::Builder;
 use cluster_tests::fixture::{Fixture, Place, print};
 
@@ -250,4 +251,33 @@ fn long_run_files_removed_under_all_nodes_are_restored_without_loss() {
     }
     print(&format!("vanished everywhere: all files restored within {} ms", longest.as_millis()));
     fixture.finish();
+}
+
+/// Nothing reads the lost part, and the next commit gives the file its old length again.
+#[test]
+fn a_truncated_file_is_repaired_although_nothing_reads_it() {
+    let cluster = Builder::default().steady().start();
+    let mut client = Client::connect(cluster.nodes[0].durus).unwrap();
+    client.new_oids(1).unwrap();
+    let mut commit = || client.store(0, &[7; 20_000]);
+    let wait_until_equal = || {
+        cluster.wait_for("equal files", HEALTHY_WITHIN, |cluster| {
+            let [first, second, third] =
+                [0, 1, 2].map(|node| fs::read(cluster.nodes[node].file()).unwrap());
+            (first == second && second == third && cluster.try_status().ok()?.is_healthy())
+                .then_some(())
+        })
+    };
+    (0..10).for_each(|_| commit());
+    for (node, len, commits) in [(1, 0, 0), (2, 50_000, 3), (0, 70_000, 0)] {
+        wait_until_equal();
+        fs::File::options()
+            .write(true)
+            .open(cluster.nodes[node].file())
+            .unwrap()
+            .set_len(len)
+            .unwrap();
+        (0..commits).for_each(|_| commit());
+    }
+    wait_until_equal();
 }

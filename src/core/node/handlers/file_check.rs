@@ -6,17 +6,23 @@
 //! data file cannot be recreated, nothing that is written from then on counts as durable until a later check has
 //! recreated it. The other nodes continue without this node, which reports the reason, and hands over if it is master.
 //! It does not stop by itself, since its open file may be the last copy.
+//!
+//! The part of the data file that another program has cut off counts as damaged, and is repaired like other damage.
 
 use packmaster_proto::control::FilesReport;
 use serde::{Deserialize, Serialize};
 
 use crate::delays::{FILE_CHECK_EVERY_MS, LOG_MISSING_FILE_EVERY_MS, RetryTimer};
 use crate::node::state::{Action, Context, DiskTaskPurpose, Event, local_file};
+use crate::shelf::blocks_covering;
 use crate::storage::DiskError;
 use crate::storage::file_check::{ExpectedFiles, FileCheckFindings};
 use crate::storage::reserve;
 use crate::storage::task::{AMNESIAC, CONFIRMED, CURRENT, DiskTask, REJOINING};
 use crate::types::Now;
+
+/// One check marks at most this many blocks as damaged (1 GiB). Later checks or the scrub find the others.
+const CUT_OFF_BLOCKS_MAX: usize = 1 << 18;
 
 /// The periodic check that this node's files still exist under their names.
 #[derive(Default, Serialize, Deserialize)]
@@ -128,6 +134,21 @@ impl FilePresenceChecker {
     }
 }
 
+fn mark_cut_off_blocks(cx: &mut Context) {
+    if cx.file.is_cutting() {
+        return;
+    }
+    let Some(lost) = cx.file.shelf().file().take_cut_off_range(cx.file.durable().offset) else {
+        return;
+    };
+    let mut blocks = blocks_covering(lost.start, lost.end.min(cx.file.tip().offset));
+    let first = blocks.by_ref().take(CUT_OFF_BLOCKS_MAX).collect();
+    local_file::mark_blocks_suspect(cx.file.generation(), &first, cx);
+    if blocks.next().is_some() {
+        cx.emit(Event::VerifyAgain);
+    }
+}
+
 fn update_data_file_unlinked(nameless: Option<String>, cx: &mut Context) {
     let was_nameless = cx.file.is_unlinked();
     if was_nameless != nameless.is_some() {
@@ -154,6 +175,7 @@ impl FilePresenceChecker {
         }
         self.record_recreate_failures(failed, cx);
         update_data_file_unlinked(nameless, cx);
+        mark_cut_off_blocks(cx);
         // When appends pause, nothing else records how far the file is synced.
         local_file::write_sync_marker_if_due(cx);
     }

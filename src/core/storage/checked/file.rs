@@ -171,6 +171,18 @@ impl CheckedFile {
         Err(DiskError::Rot { name: self.inner_file.name().to_owned(), offset: bad })
     }
 
+    /// Notes if the file is shorter than `end`, although its bytes up to there are known.
+    fn note_if_cut_off_before(&self, end: u64) {
+        let Some(len) = self.inner_file.len().ok().filter(|len| *len < end) else { return };
+        let mut last = Vec::new();
+        self.checksum_state.read_lock_table().collect_checksums_in_range(end - 1..end, &mut last);
+        if !last.is_empty() {
+            let mut noted = self.checksum_state.lock_cut_off_range();
+            let earlier = noted.take().unwrap_or(len..end);
+            *noted = Some(earlier.start.min(len)..earlier.end.max(end));
+        }
+    }
+
     fn read_blocks_or_zero_fill(&self, offset: u64, piece: &mut [u8]) {
         let size = CHECK_BLOCK as usize;
         for (at, block) in (offset..).step_by(size).zip(piece.chunks_mut(size)) {
@@ -307,6 +319,11 @@ impl DiskFile for CheckedFile {
         self.checksum_state.set_file_identity(of, base_end);
     }
 
+    fn take_cut_off_range(&self, end: u64) -> Option<Range<u64>> {
+        self.note_if_cut_off_before(end);
+        self.checksum_state.lock_cut_off_range().take()
+    }
+
     fn checked_base(&self) -> Option<(Chain, u64)> {
         self.checksum_state.checked_base()
     }
@@ -372,7 +389,10 @@ impl DiskFile for CheckedFile {
         let rests = self.checksums_around_range(range.clone(), data);
         let mut known = Vec::new();
         self.checksum_state.read_lock_table().collect_checksums_in_range(range.clone(), &mut known);
-        if !known.is_empty() {
+        if known.is_empty() {
+            // This write would make the file long enough again.
+            self.note_if_cut_off_before(offset);
+        } else {
             self.checksum_state.overwrite_count.fetch_add(1, Ordering::Release);
         }
         let written = self.inner_file.write_at(offset, data);

@@ -1,5 +1,6 @@
 //! The state that all handles of a data file share: its block table, and how much of it is saved.
 
+use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
@@ -21,6 +22,8 @@ pub(super) struct FileChecksumState {
     pub synced_offset: AtomicU64,
     /// How often the file was truncated, or bytes with a known checksum were overwritten.
     pub overwrite_count: AtomicU64,
+    /// See `DiskFile::take_cut_off_range`.
+    cut_off_range: Mutex<Option<Range<u64>>>,
     saved_extent: Mutex<SavedTableExtent>,
     /// Locked while the bytes of the file or its table are changed, or must not change.
     change_lock: Mutex<()>,
@@ -50,6 +53,10 @@ impl FileChecksumState {
     pub fn mark_table_unsaved(&self) {
         let mut saving = self.lock_saved_extent();
         *saving = SavedTableExtent { saved_block_count: 0, overwrite_count_at_save: 0, ..*saving };
+    }
+
+    pub fn lock_cut_off_range(&self) -> MutexGuard<'_, Option<Range<u64>>> {
+        self.cut_off_range.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn lock_saved_extent(&self) -> MutexGuard<'_, SavedTableExtent> {
