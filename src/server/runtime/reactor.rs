@@ -435,14 +435,17 @@ mod tests {
         client.write_all(b"early").unwrap();
         assert_eq!(receive(&mut reactor, 5), b"early");
         // First the socket wakes the thread, then the queue.
+        let (report_received, received) = mpsc::channel();
         let late = std::thread::spawn(move || {
             std::thread::sleep(SHORT);
             client.write_all(b"0123456789").unwrap();
+            received.recv().unwrap();
             std::thread::sleep(SHORT);
             to_core.put(Input::Stop);
             (client, to_core)
         });
         assert_eq!(receive(&mut reactor, 10), b"0123456789");
+        report_received.send(()).unwrap();
         let mut out = Vec::new();
         while out.is_empty() {
             assert!(reactor.poll_inputs(LONG, &mut out));
