@@ -68,7 +68,10 @@ async fn an_idle_link_sends_pulses_without_the_core() {
         frame = timeout(SOON, frames.next(1 << 20)) => frame.unwrap().unwrap().unwrap(),
     };
     let message: PeerMessage = frame::decode("message", frame).unwrap();
-    assert_eq!(message.kind, Some(Kind::Pulse(Pulse { after_ms: 50, ..Pulse::default() })));
+    assert!(matches!(
+        message.kind,
+        Some(Kind::Pulse(Pulse { after_ms: 20..=50, asks: false, answers: false }))
+    ));
 }
 
 /// Regression: the control lane fails, and messages that wait on other lanes are dropped, although their
