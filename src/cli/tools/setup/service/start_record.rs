@@ -4,6 +4,7 @@
 //! is about what systemd has read, and the second about what the process has read. 0.5.0 keeps a hash in the same
 //! file, and so restarts a service that has written this record.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use anyhow::{Context, Result};
@@ -32,15 +33,15 @@ fn own_record(home: &EnrolmentDirectory) -> Result<String> {
         Some(line) => line.to_owned(),
         None => describe_unit(&unit, &invocation)?,
     };
-    Ok(of_unit + "\n" + &hash_configuration(home)?)
+    Ok(of_unit + "\n" + &describe_process("/proc/self/exe".as_ref(), home)?)
 }
 
 pub(super) fn is_up_to_date(unit: &SystemdUnit, program: &Path) -> Result<bool> {
     let state = unit.state()?;
-    let wanted =
-        describe_unit(unit, &state.invocation_id)? + "\n" + &hash_configuration(&unit.node_dir)?;
+    let wanted = describe_unit(unit, &state.invocation_id)?
+        + "\n"
+        + &describe_process(program, &unit.node_dir)?;
     Ok(state.is_running
-        && process::is_same_file(format!("/proc/{}/exe", state.pid).as_ref(), program)
         && std::fs::read_to_string(unit.node_dir.service_record())
             .is_ok_and(|record| record == wanted))
 }
@@ -50,6 +51,12 @@ fn describe_unit(unit: &SystemdUnit, invocation: &str) -> Result<String> {
     let variables_changed = environment_file_path(unit).metadata()?.modified()?;
     let text = std::fs::read_to_string(&unit.file)?;
     Ok(format!("{invocation} {}", hash(&format!("{text} {variables_changed:?}"))))
+}
+
+/// Includes the program, since only root can look that up for a process that holds a key.
+fn describe_process(program: &Path, home: &EnrolmentDirectory) -> Result<String> {
+    let program = program.metadata()?;
+    Ok(format!("{}:{} {}", program.dev(), program.ino(), hash_configuration(home)?))
 }
 
 /// Leaves out what the process changes by itself.
