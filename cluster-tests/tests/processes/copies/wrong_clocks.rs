@@ -90,14 +90,14 @@ fn long_run_one_wrong_clock_of_three_dates_no_commit_and_makes_nothing_old() {
         [(archiver, YEAR_S), (cluster.master(), YEAR_S), (cluster.master(), -YEAR_S)]
     {
         set_clock(&cluster, node, ahead_s);
-        wait_status(&cluster, "clock differs from the others");
+        wait_status(&cluster, "clock that differs from the others");
         // A pack makes all nodes look at their old files, and at the archive.
         cluster.ctl(&["pack", "--wait"]).done();
         archived(&cluster, 6);
         assert!(why_first_file_stays(&cluster, node).contains("by age"));
         set_clock(&cluster, node, 0);
         cluster.wait_for("the right time", 60, |cluster| {
-            (!cluster.ctl(&["status"]).stdout.contains("clock differs")).then_some(())
+            (!cluster.ctl(&["status"]).stdout.contains("clock that differs")).then_some(())
         });
     }
     assert_eq!(standby.restored("archive", &format!("--at-seq {first}")), 1);
