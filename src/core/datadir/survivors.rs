@@ -5,6 +5,7 @@
 use std::fmt::Write;
 
 use packmaster_proto::control::Rescue;
+use roaring::RoaringTreemap;
 use serde_json::json;
 
 use super::survivor::{
@@ -92,13 +93,16 @@ impl Survivors {
         let others = || self.survivors.iter().filter(|node| node.location != chosen.location);
         let own = chosen.files_if_stopped().and_then(|directory| directory.shelf.as_ref());
         let mut transactions: Vec<MissingTransaction> = Vec::new();
-        let mut greatest = tip.seq;
+        // These need not follow the tip without a gap: a pack may have merged earlier ones into a base.
+        let mut later_seqs = RoaringTreemap::new();
         for other in others() {
             let shelf = other.files_if_stopped().and_then(|directory| directory.shelf.as_ref());
             if let (Some(shelf), Some(own)) = (shelf, own) {
                 let missing = transactions_only_in_other(own, shelf, &other.name);
                 for lost in missing.map_err(refusal_from_error)? {
-                    greatest = greatest.max(lost.meta.seq);
+                    if lost.meta.seq > tip.seq {
+                        later_seqs.insert(lost.meta.seq.0);
+                    }
                     let is_known = transactions.iter().any(|known| known.meta == lost.meta);
                     if !is_known && lost.meta.kind == TransactionKind::Commit {
                         transactions.push(lost);
@@ -112,7 +116,8 @@ impl Survivors {
             others().filter_map(|node| node.tip).filter(|other| other.order() > tip.order());
         let had = self.survivors.iter().map(|node| node.greatest_known_seq);
         let seqs = newer.map(|tip| tip.seq).chain(had).max().unwrap_or_default();
-        let unavailable_tx_count = seqs.0.saturating_sub(greatest.0);
+        let last_seq = seqs.0.max(later_seqs.max().unwrap_or(tip.seq.0));
+        let unavailable_tx_count = last_seq - tip.seq.0 - later_seqs.len();
         let why_more_may_be_lost = self.why_more_may_be_lost();
         Ok(MissingData {
             txs_on_other_survivors: transactions,
