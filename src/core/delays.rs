@@ -99,7 +99,8 @@ pub const SWITCH_PATIENCE_MS: u64 = 1000;
 pub const PULSE_EVERY_MS: u64 = 50;
 /// A master sends pulses this often while it has clients, since the others then suspect it sooner (`failover::watch`).
 pub const BUSY_PULSE_EVERY_MS: u64 = 20;
-/// A node is idle after this time without news. Until then it repeats its heartbeat at the full rate, against losses.
+/// A node is idle after this time without news. Until then it repeats its heartbeat at the full rate, since one may
+/// have been lost.
 pub(crate) const IDLE_AFTER_MS: u64 = 1000;
 /// The periodic timers of a dozing node wait this long for a pulse, before they wake the node themselves.
 pub(crate) const DOZE_SLACK_MS: u64 = PULSE_EVERY_MS + 10;

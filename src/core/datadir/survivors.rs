@@ -93,7 +93,7 @@ impl Survivors {
         let others = || self.survivors.iter().filter(|node| node.location != chosen.location);
         let own = chosen.files_if_stopped().and_then(|directory| directory.shelf.as_ref());
         let mut transactions: Vec<MissingTransaction> = Vec::new();
-        // These need not follow the tip without a gap: a pack may have merged earlier ones into a base.
+        // The seqs after `tip` that other disks can list. Those that a pack has merged into a base are not among them.
         let mut later_seqs = RoaringTreemap::new();
         for other in others() {
             let shelf = other.files_if_stopped().and_then(|directory| directory.shelf.as_ref());

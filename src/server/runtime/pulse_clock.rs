@@ -1,7 +1,7 @@
 //! The moments at which an idle process sends its pulses.
 //!
-//! They are multiples of the wall clock. So one wake-up serves all links of a process, and the pulses of all peers
-//! arrive together if their clocks agree. A wrong clock only costs wake-ups.
+//! At these moments, the wall time is a multiple of the interval. So one wake-up serves all links of a process, and
+//! the pulses of all peers arrive together if their clocks agree. A wrong clock only costs wake-ups.
 
 use std::time::Duration;
 

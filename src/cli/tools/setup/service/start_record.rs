@@ -53,7 +53,7 @@ fn describe_unit(unit: &SystemdUnit, invocation: &str) -> Result<String> {
     Ok(format!("{invocation} {}", hash(&format!("{text} {variables_changed:?}"))))
 }
 
-/// Includes the program, since only root can look that up for a process that holds a key.
+/// Identifies the program too, since only root can read `/proc/PID/exe` of a process that holds a key.
 fn describe_process(program: &Path, home: &EnrolmentDirectory) -> Result<String> {
     let program = program.metadata()?;
     Ok(format!("{}:{} {}", program.dev(), program.ino(), hash_configuration(home)?))
