@@ -211,9 +211,9 @@ pub trait DiskFile: Send + Sync {
     fn checked_base(&self) -> Option<(Chain, u64)> {
         None
     }
-    /// The known bytes that another program has cut off: those before `end` that are missing now, and the holes that
-    /// appends have left since the last call.
-    fn take_cut_off_range(&self, _end: u64) -> Option<Range<u64>> {
+    /// The known bytes that are lost because another program has truncated the file: those before `end` that are
+    /// missing now, and the holes that appends have left since the last call.
+    fn take_truncated_range(&self, _end: u64) -> Option<Range<u64>> {
         None
     }
     /// Finds damage in a file whose chain is wrong: the blocks that have other bytes than when the file's table was

@@ -80,7 +80,7 @@ impl DiskFile for RecordedHandle<dyn DiskFile> {
         identify(of: DataFileIdentity, base_end: u64);
         believe_saved(of: DataFileIdentity, end: u64, needed: &[Range<u64>]) -> Result<Option<Vec<u64>>, DiskError>;
         is_checked() -> bool;
-        take_cut_off_range(end: u64) -> Option<Range<u64>>;
+        take_truncated_range(end: u64) -> Option<Range<u64>>;
         checked_base() -> Option<(Chain, u64)>;
         mend(offset: u64, bytes: &[u8]) -> Result<(), DiskError>;
         write_at(offset: u64, data: &[u8]) -> Result<(), DiskError>;

@@ -167,8 +167,8 @@ impl<L: FileLayer> DiskFile for L {
     fn identify(&self, of: DataFileIdentity, base_end: u64) {
         self.file().identify(of, base_end);
     }
-    fn take_cut_off_range(&self, end: u64) -> Option<Range<u64>> {
-        self.file().take_cut_off_range(end)
+    fn take_truncated_range(&self, end: u64) -> Option<Range<u64>> {
+        self.file().take_truncated_range(end)
     }
     fn checked_base(&self) -> Option<(Chain, u64)> {
         self.file().checked_base()

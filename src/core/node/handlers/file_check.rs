@@ -7,7 +7,7 @@
 //! recreated it. The other nodes continue without this node, which reports the reason, and hands over if it is master.
 //! It does not stop by itself, since its open file may be the last copy.
 //!
-//! The part of the data file that another program has cut off counts as damaged, and is repaired like other damage.
+//! If another program truncates the data file, the lost part counts as damaged, and is repaired like other damage.
 
 use packmaster_proto::control::FilesReport;
 use serde::{Deserialize, Serialize};
@@ -22,7 +22,7 @@ use crate::storage::task::{AMNESIAC, CONFIRMED, CURRENT, DiskTask, REJOINING};
 use crate::types::Now;
 
 /// One check marks at most this many blocks as damaged (1 GiB). Later checks or the scrub find the others.
-const CUT_OFF_BLOCKS_MAX: usize = 1 << 18;
+const TRUNCATED_BLOCKS_MAX: usize = 1 << 18;
 
 /// The periodic check that this node's files still exist under their names.
 #[derive(Default, Serialize, Deserialize)]
@@ -134,15 +134,15 @@ impl FilePresenceChecker {
     }
 }
 
-fn mark_cut_off_blocks(cx: &mut Context) {
+fn mark_truncated_blocks(cx: &mut Context) {
     if cx.file.is_cutting() {
         return;
     }
-    let Some(lost) = cx.file.shelf().file().take_cut_off_range(cx.file.durable().offset) else {
+    let Some(lost) = cx.file.shelf().file().take_truncated_range(cx.file.durable().offset) else {
         return;
     };
     let mut blocks = blocks_covering(lost.start, lost.end.min(cx.file.tip().offset));
-    let first = blocks.by_ref().take(CUT_OFF_BLOCKS_MAX).collect();
+    let first = blocks.by_ref().take(TRUNCATED_BLOCKS_MAX).collect();
     local_file::mark_blocks_suspect(cx.file.generation(), &first, cx);
     if blocks.next().is_some() {
         cx.emit(Event::VerifyAgain);
@@ -175,7 +175,7 @@ impl FilePresenceChecker {
         }
         self.record_recreate_failures(failed, cx);
         update_data_file_unlinked(nameless, cx);
-        mark_cut_off_blocks(cx);
+        mark_truncated_blocks(cx);
         // When appends pause, nothing else records how far the file is synced.
         local_file::write_sync_marker_if_due(cx);
     }

@@ -172,12 +172,12 @@ impl CheckedFile {
     }
 
     /// Notes if the file is shorter than `end`, although its bytes up to there are known.
-    fn note_if_cut_off_before(&self, end: u64) {
+    fn note_if_truncated_before(&self, end: u64) {
         let Some(len) = self.inner_file.len().ok().filter(|len| *len < end) else { return };
         let mut last = Vec::new();
         self.checksum_state.read_lock_table().collect_checksums_in_range(end - 1..end, &mut last);
         if !last.is_empty() {
-            let mut noted = self.checksum_state.lock_cut_off_range();
+            let mut noted = self.checksum_state.lock_truncated_range();
             let earlier = noted.take().unwrap_or(len..end);
             *noted = Some(earlier.start.min(len)..earlier.end.max(end));
         }
@@ -294,6 +294,10 @@ impl DiskFile for CheckedFile {
         self.inner_file.will_read(first, (offset + len).next_multiple_of(CHECK_BLOCK) - first);
     }
 
+    fn start_writing(&self, offset: u64, len: u64) {
+        self.inner_file.start_writing(offset, len);
+    }
+
     fn read_unchecked(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
         work::count_file_read(buf.len());
         self.inner_file.read_at(offset, buf)
@@ -319,9 +323,9 @@ impl DiskFile for CheckedFile {
         self.checksum_state.set_file_identity(of, base_end);
     }
 
-    fn take_cut_off_range(&self, end: u64) -> Option<Range<u64>> {
-        self.note_if_cut_off_before(end);
-        self.checksum_state.lock_cut_off_range().take()
+    fn take_truncated_range(&self, end: u64) -> Option<Range<u64>> {
+        self.note_if_truncated_before(end);
+        self.checksum_state.lock_truncated_range().take()
     }
 
     fn checked_base(&self) -> Option<(Chain, u64)> {
@@ -391,7 +395,7 @@ impl DiskFile for CheckedFile {
         self.checksum_state.read_lock_table().collect_checksums_in_range(range.clone(), &mut known);
         if known.is_empty() {
             // This write would make the file long enough again.
-            self.note_if_cut_off_before(offset);
+            self.note_if_truncated_before(offset);
         } else {
             self.checksum_state.overwrite_count.fetch_add(1, Ordering::Release);
         }

@@ -22,8 +22,8 @@ pub(super) struct FileChecksumState {
     pub synced_offset: AtomicU64,
     /// How often the file was truncated, or bytes with a known checksum were overwritten.
     pub overwrite_count: AtomicU64,
-    /// See `DiskFile::take_cut_off_range`.
-    cut_off_range: Mutex<Option<Range<u64>>>,
+    /// See `DiskFile::take_truncated_range`.
+    truncated_range: Mutex<Option<Range<u64>>>,
     saved_extent: Mutex<SavedTableExtent>,
     /// Locked while the bytes of the file or its table are changed, or must not change.
     change_lock: Mutex<()>,
@@ -55,8 +55,8 @@ impl FileChecksumState {
         *saving = SavedTableExtent { saved_block_count: 0, overwrite_count_at_save: 0, ..*saving };
     }
 
-    pub fn lock_cut_off_range(&self) -> MutexGuard<'_, Option<Range<u64>>> {
-        self.cut_off_range.lock().unwrap_or_else(PoisonError::into_inner)
+    pub fn lock_truncated_range(&self) -> MutexGuard<'_, Option<Range<u64>>> {
+        self.truncated_range.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn lock_saved_extent(&self) -> MutexGuard<'_, SavedTableExtent> {

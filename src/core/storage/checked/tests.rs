@@ -416,3 +416,34 @@ fn reads_from_memory_are_checked() {
     mem.evict(true);
     assert!(matches!(cached(0, 100), Err(DiskError::NotCached { .. })));
 }
+
+#[test]
+fn the_hint_to_start_writing_reaches_the_disk() {
+    struct Hinted(Arc<dyn DiskFile>, Mutex<Vec<(u64, u64)>>);
+    impl FileLayer for Hinted {
+        fn file(&self) -> &dyn DiskFile {
+            &*self.0
+        }
+        fn on_start_writing(&self, offset: u64, len: u64) {
+            self.1.lock().unwrap().push((offset, len));
+        }
+    }
+    let (disk, mem) = disk();
+    let inner = Arc::new(Hinted(mem.create(NAME).unwrap(), Mutex::default()));
+    disk.wrap_in_checked_file(inner.clone(), NAME.into(), Arc::default()).start_writing(4096, 100);
+    assert_eq!(*inner.1.lock().unwrap(), [(4096, 100)]);
+}
+
+#[test]
+fn a_truncation_is_reported_even_if_an_append_has_hidden_it() {
+    let (disk, mem) = disk();
+    let file = disk.create(NAME).unwrap();
+    file.write_at(0, &bytes(20_000)).unwrap();
+    file.truncate(15_000).unwrap();
+    assert_eq!(file.take_truncated_range(20_000), None, "this process has truncated the file");
+    mem.open(NAME).unwrap().truncate(5000).unwrap();
+    assert_eq!(file.take_truncated_range(15_000), Some(5000..15_000));
+    file.write_at(15_000, &bytes(100)).unwrap();
+    assert_eq!(file.take_truncated_range(15_100), Some(5000..15_000));
+    assert_eq!(file.take_truncated_range(15_100), None);
+}
