@@ -61,6 +61,11 @@ use crate::types::{Chain, Generation, Oid, Seq, Tip};
 /// Bytes that a step reads or writes, approximately. A node offers the processor to other threads after each step.
 const STEP_BYTES: u64 = 128 << 10;
 const OBJECTS_PER_STEP_MAX: u32 = 1000;
+/// Bytes that a step hashes on two threads. With fewer, starting the thread costs about as much as it saves.
+const TWO_THREAD_STEP_BYTES: u64 = 1 << 20;
+
+/// Runs two pieces of work at the same time, and returns when both are done.
+type RunBoth = fn(&mut (dyn FnMut() + Send), &mut dyn FnMut());
 
 /// Long work on files, to be called in steps until it is done. A caller that stops before that, or after an error, must
 /// call `abandon`, because an unfinished file should not use space on a disk that may be full.
@@ -255,7 +260,7 @@ impl Job {
     pub fn step(&mut self, disk: &dyn Disk) -> Result<JobStepResult, JobError> {
         match self {
             Job::Mark(mark) => mark.step(disk),
-            Job::Build(build) => build.step(disk),
+            Job::Build(build) => build.step(disk, None),
             Job::Open(name) => {
                 *self =
                     Job::Opening(Box::new(ShelfLoader::new(disk, name)?.relying_on_checksums()));
@@ -281,6 +286,19 @@ impl Job {
                 Some(done) => JobStepResult::Done(JobOutcome::Restore(done)),
                 None => JobStepResult::More { permille: 0 },
             }),
+        }
+    }
+
+    /// Like `step`, for a caller that has a processor to spare. A build then computes its two hashes side by side, in
+    /// longer steps. The result is the same.
+    pub fn step_on_two_threads(
+        &mut self,
+        disk: &dyn Disk,
+        run_both: RunBoth,
+    ) -> Result<JobStepResult, JobError> {
+        match self {
+            Job::Build(build) => build.step(disk, Some(run_both)),
+            _ => self.step(disk),
         }
     }
 

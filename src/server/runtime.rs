@@ -11,6 +11,7 @@ mod quantum;
 pub mod reactor;
 pub(crate) mod readers;
 pub mod run_loop;
+mod second_thread;
 mod share;
 pub(crate) mod startup;
 pub mod systemd;

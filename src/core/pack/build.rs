@@ -18,7 +18,7 @@ use super::output::PackOutputWriter;
 use super::walk::{IndexBuildingScan, IndexedRecordReader, ReachabilityWalk};
 use super::{
     FinishedBase, JobError, JobOutcome, JobStepResult, MarkJob, MarkResult, OBJECTS_PER_STEP_MAX,
-    STEP_BYTES, scale_progress,
+    RunBoth, STEP_BYTES, TWO_THREAD_STEP_BYTES, scale_progress,
 };
 use crate::shelf::{
     self, DamageMap, OffsetMapLayout, OidMap, PREFIX, Reader, SlotValueGenerator, TxMeta,
@@ -74,17 +74,14 @@ enum BuildStage {
         map_layout: OffsetMapLayout,
         next_slot: u64,
     },
-    Hash {
-        writer: Box<BaseWriter>,
-        hashers: BaseReadBackHasher,
-        reader: Reader,
-        hashed_bytes: u64,
-    },
+    Hash(Box<BaseWriter>, Box<BaseReadBack>),
     Over,
 }
 
-/// Hashes of the base while it is read back.
-struct BaseReadBackHasher {
+/// Reads the written base back, and hashes it.
+struct BaseReadBack {
+    reader: Reader,
+    hashed_bytes: u64,
     file_hasher: Sha1,
     block_hasher: Option<BlockHasher>,
     /// The value that `file_hasher` must have, as computed by the second pass of a restore.
@@ -170,8 +167,8 @@ impl BuildBaseJob {
             BuildStage::Walk(base, _)
             | BuildStage::Rest(base, _)
             | BuildStage::Map { base, .. } => self.bytes_read_before_writing + base.io_bytes(),
-            BuildStage::Hash { writer: base, hashed_bytes, .. } => {
-                self.bytes_read_before_writing + base.io_bytes() + hashed_bytes
+            BuildStage::Hash(base, read_back) => {
+                self.bytes_read_before_writing + base.io_bytes() + read_back.hashed_bytes
             }
         }
     }
@@ -180,7 +177,11 @@ impl BuildBaseJob {
         let _ = disk.remove(&self.output_name);
     }
 
-    pub(super) fn step(&mut self, disk: &dyn Disk) -> Result<JobStepResult, JobError> {
+    pub(super) fn step(
+        &mut self,
+        disk: &dyn Disk,
+        run_both: Option<RunBoth>,
+    ) -> Result<JobStepResult, JobError> {
         let permille = match std::mem::replace(&mut self.stage, BuildStage::Over) {
             BuildStage::Start(file) => {
                 let until = self.restore_params.and_then(|past| past.state).map(|(seq, _)| seq);
@@ -196,11 +197,15 @@ impl BuildBaseJob {
             BuildStage::Map { base, slot_generator, map_layout, next_slot } => {
                 self.write_offset_map_slots(base, slot_generator, map_layout, next_slot)?
             }
-            BuildStage::Hash { writer: base, hashers, reader, hashed_bytes } => {
-                match self.hash_chunk_or_seal(base, hashers, reader, hashed_bytes, disk)? {
-                    Ok(built) => return Ok(JobStepResult::Done(JobOutcome::Built(built))),
-                    Err(permille) => permille,
+            BuildStage::Hash(base, mut read_back) => {
+                read_back.hash_next_piece(run_both)?;
+                let (part, whole) = (read_back.hashed_bytes, read_back.reader.end());
+                if part == whole {
+                    let built = self.finish(*base, *read_back, disk)?;
+                    return Ok(JobStepResult::Done(JobOutcome::Built(built)));
                 }
+                self.stage = BuildStage::Hash(base, read_back);
+                scale_progress(900, 1000, part, whole)
             }
             BuildStage::Over => panic!("a build that is over was stepped again"),
         };
@@ -377,42 +382,48 @@ impl BuildBaseJob {
                 return Ok(500);
             }
         }
-        let reader = Reader::new(base.output.file.clone(), base.output.end());
-        let block_hasher = self.hash_block_bytes.map(BlockHasher::new);
-        let hashers = BaseReadBackHasher { file_hasher: Sha1::new(), block_hasher, expected_hash };
-        self.stage = BuildStage::Hash { writer: base, hashers, reader, hashed_bytes: 0 };
+        let read_back = BaseReadBack {
+            reader: Reader::new(base.output.file.clone(), base.output.end()),
+            hashed_bytes: 0,
+            file_hasher: Sha1::new(),
+            block_hasher: self.hash_block_bytes.map(BlockHasher::new),
+            expected_hash,
+        };
+        self.stage = BuildStage::Hash(base, Box::new(read_back));
         Ok(900)
     }
 
-    /// Hashes the next piece of the file. Returns the finished base, or else the progress in permille.
-    fn hash_chunk_or_seal(
-        &mut self,
-        writer: Box<BaseWriter>,
-        mut hash: BaseReadBackHasher,
-        mut reader: Reader,
-        at: u64,
+    fn finish(
+        &self,
+        base: BaseWriter,
+        read_back: BaseReadBack,
         disk: &dyn Disk,
-    ) -> Result<Result<FinishedBase, u32>, JobError> {
-        let piece = STEP_BYTES.min(reader.end() - at);
-        let bytes = reader.bytes(at, piece as usize)?;
-        hash.file_hasher.update(bytes);
-        if let Some(blocks) = &mut hash.block_hasher {
-            blocks.push(bytes);
-        }
-        let at = at + piece;
-        if at < reader.end() {
-            let permille = scale_progress(900, 1000, at, reader.end());
-            self.stage = BuildStage::Hash { writer, hashers: hash, reader, hashed_bytes: at };
-            return Ok(Err(permille));
-        }
-        let before = Chain(hash.file_hasher.finalize().into());
-        if hash.expected_hash.is_some_and(|wanted| wanted != before) {
+    ) -> Result<FinishedBase, JobError> {
+        let before = Chain(read_back.file_hasher.finalize().into());
+        if read_back.expected_hash.is_some_and(|wanted| wanted != before) {
             return Err(JobError::BuildsDiffer);
         }
         let generation = self.generation.filter(|_| self.writes_seal);
-        writer
-            .seal_and_sync(before, hash.block_hasher, generation, self.restore_params, disk)
-            .map(Ok)
+        base.seal_and_sync(before, read_back.block_hasher, generation, self.restore_params, disk)
+    }
+}
+
+impl BaseReadBack {
+    fn hash_next_piece(&mut self, run_both: Option<RunBoth>) -> Result<(), JobError> {
+        let step_bytes = if run_both.is_some() { TWO_THREAD_STEP_BYTES } else { STEP_BYTES };
+        let len = step_bytes.min(self.reader.end() - self.hashed_bytes);
+        let bytes = self.reader.bytes(self.hashed_bytes, len as usize)?;
+        let mut hash_blocks = || self.block_hasher.iter_mut().for_each(|blocks| blocks.push(bytes));
+        let mut hash_file = || self.file_hasher.update(bytes);
+        match run_both {
+            Some(run_both) => run_both(&mut hash_blocks, &mut hash_file),
+            None => {
+                hash_blocks();
+                hash_file();
+            }
+        }
+        self.hashed_bytes += len;
+        Ok(())
     }
 }
 

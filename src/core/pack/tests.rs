@@ -407,3 +407,34 @@ fn the_two_passes_of_a_restore_write_one_base_and_never_lose_progress() {
     assert_eq!(oids(&base_of(&get(&disk, "g"))), [0, 1, 2, 3]);
     assert_eq!(Shelf::open(&disk, "g").unwrap().torn, None);
 }
+
+#[test]
+fn a_build_has_the_same_hashes_whichever_steps_get_a_second_thread() {
+    let disk = MemDisk::new();
+    let data = Vec::from_iter((0..5_000_000_u32).map(|at| (at % 251) as u8));
+    let tip = commit(&mut Shelf::create(&disk, "f").unwrap(), &[(0, &data, &[])]);
+    let hashes_and_steps = |has_second_thread: fn(u32) -> bool| {
+        let build = BuildBaseJob::new("f".into(), Generation(2), tip, tip, "g".into());
+        let mut job = Job::Build(build.with_blocks(BLOCK_BYTES));
+        let built = (0..1000).find_map(|step| {
+            let stepped = if has_second_thread(step) {
+                job.step_on_two_threads(&disk, |there, here| {
+                    here();
+                    there();
+                })
+            } else {
+                job.step(&disk)
+            };
+            let JobStepResult::Done(JobOutcome::Built(built)) = stepped.unwrap() else {
+                return None;
+            };
+            Some(((built.base_hash, built.blocks.unwrap()), step))
+        });
+        built.unwrap()
+    };
+    let (expected, steps_alone) = hashes_and_steps(|_| false);
+    for (hashes, steps) in [hashes_and_steps(|_| true), hashes_and_steps(|step| step % 3 == 0)] {
+        assert_eq!(hashes, expected);
+        assert!(steps < steps_alone);
+    }
+}

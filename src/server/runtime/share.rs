@@ -33,6 +33,12 @@ impl ThreadCpuSample {
         ThreadCpuSample { sample_time: Instant::now(), cpu_time_used }
     }
 
+    /// How long the thread has run since `earlier`, and how long it has not.
+    pub fn worked_and_waited_since(self, earlier: ThreadCpuSample) -> (Duration, Duration) {
+        let worked = self.cpu_time_used - earlier.cpu_time_used;
+        (worked, (self.sample_time - earlier.sample_time).saturating_sub(worked))
+    }
+
     /// Whether a job that has run at `priority` since `self` should switch priority. Starts the next window when due.
     pub fn poll_priority_switch(
         &mut self,

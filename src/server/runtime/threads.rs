@@ -27,6 +27,7 @@ use slog::{Logger, info, warn};
 use super::quantum::JobTimeSlice;
 use super::reactor::InputSender;
 use super::readers::DiskSyncActivity;
+use super::second_thread::{SecondThread, run_both};
 use super::share::{Priority, ThreadCpuSample};
 
 /// The Raft log as its thread uses it.
@@ -308,6 +309,7 @@ impl RunningJob {
         let RunningJob { job_id, job, disk, to_core, .. } = self;
         let mut quantum = JobTimeSlice::after_waiting(Duration::ZERO, Instant::now());
         let mut usage = ThreadCpuSample::now();
+        let mut second_thread = SecondThread::new();
         let result = loop {
             if self.orders.is_cancelled.load(Ordering::Relaxed) {
                 return ControlFlow::Break(());
@@ -331,7 +333,12 @@ impl RunningJob {
             {
                 return ControlFlow::Continue(());
             }
-            match job.step(&**disk) {
+            let stepped = if second_thread.poll_is_allowed() {
+                job.step_on_two_threads(&**disk, run_both)
+            } else {
+                job.step(&**disk)
+            };
+            match stepped {
                 Ok(JobStepResult::More { permille }) => {
                     if priority == Priority::Low {
                         quantum.yield_if_over();
