@@ -336,3 +336,6 @@ fn transactions_only_in_other(
 pub fn first_epoch_after_rescue(greatest: Epoch) -> Epoch {
     Epoch((greatest.0 / EPOCH_ROUNDING_STEP + 1) * EPOCH_ROUNDING_STEP)
 }
+
+#[cfg(test)]
+mod tests;
