@@ -407,6 +407,7 @@ mutants! {
     IdleNodeNeverDozes: "an idle node does its periodic work when pulses wake it", "packmaster 0.5.0";
     IdleStatusGrowsOld: "an idle node sends its report at least once a second", "design";
     DozeLosesTicks: "a dozing node counts all of Raft's ticks", "design";
+    DozesBesideWork: "a node stops dozing at the first request of a client", "design";
     DozesBesideSilentPeer: "a node stops dozing before a silent peer is overdue", "design";
 }
 

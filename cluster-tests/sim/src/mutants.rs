@@ -330,6 +330,7 @@ impl MutantTestSetup {
             | M::IdleNodeNeverDozes
             | M::IdleStatusGrowsOld
             | M::DozeLosesTicks
+            | M::DozesBesideWork
             | M::DozesBesideSilentPeer => Options::with_idleness(),
             M::CutOffStaysReady => Options::with_cuts(),
             M::QuietLaneIgnored | M::LinksNotProbed | M::CutOffElectedAgain => {

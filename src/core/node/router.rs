@@ -172,14 +172,11 @@ impl Core {
         mem::swap(&mut self.cx.actions, out);
         time::set_step_time(now, &mut self.cx);
         self.cx.file.shelf().keep_reads(true);
-        let needs_no_poll =
-            input.is_only_sign_of_life() && peers::is_idle(&self.cx) && !self.cx.peers.is_dozing();
         let weight = InputWeight::of(&input, &self.cx);
         self.note_input(weight);
         self.on_input(input);
         self.deliver_events();
         match poll {
-            PollTiming::Now if needs_no_poll => peers::probe_silent_master(&mut self.cx),
             PollTiming::Now => self.poll_or_doze(weight),
             PollTiming::Later => self.has_more_work = true,
         }

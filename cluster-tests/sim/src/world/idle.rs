@@ -1,7 +1,10 @@
-//! The end of a run in which nothing happens: what idle nodes cost, and that they still notice a stopped peer.
+//! The end of a run in which nothing happens: what idle nodes cost, and that they still notice a stopped peer or a new
+//! client.
 
 use std::collections::BTreeMap;
 
+use packmaster_core::node::Timing;
+use packmaster_core::types::Now;
 use packmaster_proto::control::PeerMessage;
 use packmaster_proto::control::peer_message::Kind;
 
@@ -20,6 +23,8 @@ const RAFT_GAP_US_MAX: u64 = 160_000;
 const OVERDUE_US: u64 = 230_000;
 /// raft-rs's type of a leader's heartbeat.
 const RAFT_HEARTBEAT: u32 = 8;
+/// The id of the first of the clients that wake the idle nodes.
+const FIRST_WAKING_CLIENT: u64 = 2000;
 
 type Link = (usize, usize);
 
@@ -57,6 +62,15 @@ impl IdleWatch {
     }
 }
 
+/// Checks a node's deadline after the input of a client. A request may rely on timers that only polls look at.
+pub(super) fn check_is_awake(deadline_us: u64, now: Now) {
+    let pause_us = deadline_us.saturating_sub(now.mono_us);
+    assert!(
+        pause_us <= Timing::default().raft_tick_ms * 1000,
+        "violated IdleIsAlert: a node sleeps for {pause_us} us after the input of a client"
+    );
+}
+
 impl World {
     pub(super) fn last_idleness(&mut self) {
         self.until(self.now + SETTLE_US, |_| false);
@@ -64,7 +78,7 @@ impl World {
         self.check_stopped_slave_is_noticed();
         self.count("idle nodes watched");
         self.until(self.now + SETTLE_US, |_| false);
-        self.rest_equal();
+        self.check_liveness_with(FIRST_WAKING_CLIENT);
     }
 
     fn check_idle_cost(&mut self) {

@@ -12,7 +12,7 @@ use packmaster_proto::admin::admin_request::Verb;
 use super::machines::CoreRoundTimer;
 use super::proxies::Direction;
 use super::words::describe;
-use super::{Event, World, copies};
+use super::{Event, World, copies, idle};
 
 /// Of 1,000 inputs, this many end their round although more inputs are waiting.
 const ROUND_ENDS_PERMILLE: u64 = 200;
@@ -74,7 +74,13 @@ impl World {
             let next = process.inbox.front().filter(|_| !self.rng.chance(ROUND_ENDS_PERMILLE));
             let poll = input.poll_before(next);
             shared_polls += u64::from(poll == PollTiming::Later);
+            let is_of_client = matches!(input, Input::ClientData { .. });
             round.step(process, at, input, poll, &mut out);
+            if is_of_client
+                && !matches!(out.last(), Some(Action::Exit { .. } | Action::StartAgain { .. }))
+            {
+                idle::check_is_awake(process.core.deadline(), at);
+            }
         }
         if shared_polls > 0 {
             World::add(

@@ -13,10 +13,12 @@ use crate::delays::{IDLE_AFTER_MS, RetryTimer};
 use crate::node::state::{Context, Input, peers};
 use crate::raft::is_heartbeat_or_its_answer;
 
-/// What an input means for a dozing node.
+/// How much polling an input needs.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum InputWeight {
-    /// A periodic message without news, which needs no poll of the handlers.
+    /// A pulse or keepalive for an idle node that does not doze. That node's own timers poll the handlers.
+    SignOfLife,
+    /// A periodic message without news. A dozing node polls its handlers only if its own heartbeat is due.
     Repetition,
     /// A periodic check or question, which one poll completes.
     Chore,
@@ -26,10 +28,16 @@ pub(super) enum InputWeight {
 
 impl InputWeight {
     pub(super) fn of(input: &Input, cx: &Context) -> InputWeight {
-        use InputWeight::{Chore, Repetition, Work};
+        use InputWeight::{Chore, Repetition, SignOfLife, Work};
         match input {
             Input::Peer { from, message, .. } => match &message.kind {
-                Some(Kind::Pulse(_) | Kind::Keepalive(_)) => Repetition,
+                Some(Kind::Pulse(_) | Kind::Keepalive(_)) => {
+                    if peers::is_idle(cx) && !cx.peers.is_dozing() {
+                        SignOfLife
+                    } else {
+                        Repetition
+                    }
+                }
                 Some(Kind::Raft(raft)) if is_heartbeat_or_its_answer(raft) => Repetition,
                 Some(Kind::Beat(beat)) if peers::is_repeated(*from, beat, cx) => Repetition,
                 _ => Work,
@@ -51,6 +59,9 @@ impl InputWeight {
 impl Core {
     /// Does the periodic work that is due after an input, and decides whether the node dozes until the next one.
     pub(super) fn poll_or_doze(&mut self, weight: InputWeight) {
+        if weight == InputWeight::SignOfLife {
+            return peers::probe_silent_master(&mut self.cx);
+        }
         let is_undisturbed = weight == InputWeight::Repetition && self.cx.peers.is_dozing();
         if is_undisturbed {
             self.poll_raft();
@@ -72,7 +83,7 @@ impl Core {
 
     fn may_doze(&self) -> bool {
         let cx = &self.cx;
-        self.last_work.is_due(IDLE_AFTER_MS, cx.now)
+        (self.last_work.is_due(IDLE_AFTER_MS, cx.now) || mutant!(DozesBesideWork))
             && peers::is_idle(cx)
             && !self.has_more_work
             && !self.admin.has_pending_requests()

@@ -345,12 +345,6 @@ impl Input {
         }
     }
 
-    /// Whether this input only moves the timers that watch a peer, and concerns no handler.
-    pub(in crate::node) fn is_only_sign_of_life(&self) -> bool {
-        let Input::Peer { message, .. } = self else { return false };
-        matches!(message.kind, Some(Kind::Pulse(_) | Kind::Keepalive(_)))
-    }
-
     fn is_load_or_commit_traffic(&self) -> bool {
         let kind = match self {
             Input::ClientData { .. } | Input::DiskDone { result: Ok(_), .. } => return true,
