@@ -524,7 +524,12 @@ fn check_host(config: &Config, log: &Logger) -> Result<HostSystemFiles, NodeErro
 /// rewrites the data.
 fn record_clean_shutdown(disk: &dyn Disk, generation: Generation, log: &Logger) {
     let len = disk.open(CURRENT).and_then(|file| file.len());
-    if let Err(error) = len.and_then(|len| synced::record_clean_exit(disk, generation, len)) {
+    let record = |len| {
+        // If another program has truncated the file, only the old record shows that commits are missing.
+        let is_whole = len >= synced::recorded_offset(disk, generation)?;
+        if is_whole { synced::record_clean_exit(disk, generation, len) } else { Ok(()) }
+    };
+    if let Err(error) = len.and_then(record) {
         warn!(log, "cannot record that all data is on the disk: the next start writes again what is not recorded as \
                     synced";
             "why" => %error);

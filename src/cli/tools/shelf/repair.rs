@@ -10,8 +10,8 @@ use packmaster_core::shelf::damage::reconstruct;
 use packmaster_core::shelf::damage::reconstruct::MergeOutcome;
 use packmaster_core::shelf::{self, Repaired, ShelfError, TornTail};
 use packmaster_core::storage::set_aside::SetAsideFile;
-use packmaster_core::storage::task::CURRENT;
-use packmaster_core::storage::{Disk, DiskFile, set_aside};
+use packmaster_core::storage::task::{CURRENT, generation_of};
+use packmaster_core::storage::{Disk, DiskFile, set_aside, synced};
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::outln;
 
@@ -42,7 +42,9 @@ pub fn repair_damaged_file(args: &Args) -> Result<()> {
     }
     let _lock = is_of_node.then(|| disk.lock()).transpose().context("stop the node first")?;
     let copy = args.from.as_deref().map(open_read_only).transpose()?;
-    if (name == CURRENT || disk.read_link(CURRENT)?.as_deref() == Some(name))
+    let current = disk.read_link(CURRENT)?;
+    let is_current = name == CURRENT || current.as_deref() == Some(name);
+    if is_current
         && let Some(kept) = set_aside::read(&disk)?.filter(|kept| kept.is_all)
         && let Some(copy) = &copy
     {
@@ -50,6 +52,9 @@ pub fn repair_damaged_file(args: &Args) -> Result<()> {
     }
     let repair = if is_of_node { shelf::repair_keeping_torn_tail } else { shelf::repair };
     let repaired = repair(&disk, name, copy.as_ref());
+    if let Some(current) = current.filter(|_| is_current) {
+        check_not_truncated(&disk, &current, &path.to_string())?;
+    }
     let Repaired { written, cut, kept } = repaired.map_err(|error| match (&error, &args.from) {
         (ShelfError::Corrupt { .. }, None) => anyhow!("{error}\n{}", advice_without_copy(&path.to_string())),
         (ShelfError::Corrupt { .. }, Some(copy)) => anyhow!(
@@ -70,6 +75,22 @@ pub fn repair_damaged_file(args: &Args) -> Result<()> {
         outln!("{path}: cut off an incomplete transaction of {len} bytes at offset {offset}");
     }
     outln!("{path}: the file is intact now; the old bytes are kept in: {}", kept.join(" "));
+    Ok(())
+}
+
+/// Fails if a node's current file is shorter than the node has synced. Its hashes cannot show that.
+fn check_not_truncated(disk: &dyn Disk, name: &str, path: &str) -> Result<()> {
+    let Some(generation) = generation_of(name) else { return Ok(()) };
+    let synced_bytes = synced::recorded_offset(disk, generation)?;
+    let len = disk.open(name)?.len()?;
+    if len < synced_bytes {
+        bail!(
+            "{path} was truncated: it has {len} of at least {synced_bytes} bytes, and this command does not add the \
+             missing commits. If another node has them, start this node. Otherwise keep a copy of the file, and \
+             overwrite the file with a longer backup that was made since the last pack. A single node that starts \
+             now may continue WITHOUT those commits"
+        );
+    }
     Ok(())
 }
 
