@@ -1,8 +1,10 @@
 //! Lends a job a second thread while the host has processors to spare.
 //!
-//! That thread must not take a processor that others need. So a job gets it only after it has run for a while without
-//! waiting, and loses it with the first step that has waited. It never gets it under a quota of processor time: if the
-//! job used up the quota, Linux would stop the whole node until the next period.
+//! That thread must not take a processor that others need. So a job gets it only after running undisturbed for a
+//! while, and loses it when a step waits for more than half as long as it works. No job gets it under a quota that
+//! limits the node's processors: if the job used up the quota, Linux would stop the whole node until the next period.
+//!
+//! Each step starts its own thread. A lasting one, as in `HashBehind`, could not follow the job to a higher priority.
 
 use std::sync::LazyLock;
 use std::thread::{self, Builder};
