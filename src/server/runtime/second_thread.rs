@@ -18,8 +18,12 @@ const UNDISTURBED_TIME_MIN: Duration = Duration::from_millis(10);
 static HAS_SEVERAL_WHOLE_PROCESSORS: LazyLock<bool> = LazyLock::new(|| {
     let usable = thread::available_parallelism().map_or(1, usize::from);
     let allowed = rustix::thread::sched_getaffinity(None);
-    usable > 1 && allowed.is_ok_and(|allowed| allowed.count() as usize <= usable)
+    allowed.is_ok_and(|allowed| has_several_whole_processors(allowed.count() as usize, usable))
 });
+
+fn has_several_whole_processors(allowed: usize, within_quota: usize) -> bool {
+    allowed > 1 && within_quota >= allowed
+}
 
 /// Decides for each step of one job whether it may use a second thread.
 pub struct SecondThread {
@@ -82,6 +86,13 @@ mod tests {
             // Both threads have shared one processor.
             second.note_step(MS, MS);
         }
+    }
+
+    #[test]
+    fn a_quota_or_a_single_processor_rules_the_second_thread_out() {
+        assert!(has_several_whole_processors(2, 2));
+        assert!(!has_several_whole_processors(8, 4));
+        assert!(!has_several_whole_processors(1, 1));
     }
 
     #[test]
