@@ -93,6 +93,7 @@ messages!(
     control::Seen,
     control::SpaceReport,
     control::TailLost,
+    control::LostEnd,
     proxy::LinkMessage,
     proxy::Load,
     control::ArchiveDirectory,

@@ -209,6 +209,8 @@ tests:
     input_series:
       - series: packmaster_lost_transactions_total{job="packmaster",instance="db1"}
         values: 0+0x19 1+0x180
+      - series: packmaster_problem{job="single",instance="db4",code="transactions_lost",severity="critical"}
+        values: _x100 1+0x59 stale
     alert_rule_test:
       - {alertname: PackmasterTransactionsLost, eval_time: 19m}
       - alertname: PackmasterTransactionsLost
@@ -219,6 +221,13 @@ tests:
               summary: "packmaster has lost acknowledged transactions."
               runbook_url: deploy/guides/trouble.md#packmastertransactionslost
       - {alertname: PackmasterTransactionsLost, eval_time: 90m}
+      - alertname: PackmasterTransactionsLost
+        eval_time: 101m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: single}
+            exp_annotations:
+              summary: "single has lost acknowledged transactions."
+              runbook_url: deploy/guides/trouble.md#packmastertransactionslost
   - interval: 1m
     external_labels: {runbooks: deploy}
     input_series:

@@ -175,6 +175,7 @@ groups:
         expr: |
           max by (job) (packmaster_lost_transactions_total)
             > min_over_time(max by (job) (packmaster_lost_transactions_total)[1h:])
+            or max by (job) (packmaster_problem{code="transactions_lost"})
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }} has lost acknowledged transactions."

@@ -29,6 +29,7 @@ pub mod disk_space;
 pub mod file_check;
 pub mod layer;
 pub mod loss;
+pub mod lost_end;
 pub mod mem;
 #[cfg(test)]
 pub(crate) mod mirror;

@@ -14,4 +14,5 @@ pub mod salvage;
 pub mod saved_index;
 pub mod slow_lines;
 pub mod stalls;
+pub mod truncated_alone;
 pub mod vanished_files;

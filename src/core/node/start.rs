@@ -32,7 +32,8 @@
 //! (`shelf::damage::bad_base`, `repair`). If other parts of the file are damaged, it is put aside from there on
 //! (`storage::set_aside`). A master sends that again. Without one, the nodes restore their files from each other
 //! (`reconstruct`, `put_back`). A file that lacks something before the offset that was noted as synced counts as
-//! damaged, too, even if it looks complete or as if a crash has interrupted an append.
+//! damaged, too, even if it looks complete or as if a crash has interrupted an append. Only a single node continues with
+//! a file that is too short (`storage::lost_end`).
 //!
 //! A file that is damaged in both copies is lost. If only the link is missing, nothing is lost, provided that it is
 //! certain which file it pointed to (`links`).
@@ -63,7 +64,7 @@ use crate::shelf::{self, IncrementalSha1, Shelf, ShelfError};
 use crate::storage::promise::PromiseError;
 use crate::storage::synced::{self, SyncedPosition};
 use crate::storage::task::CURRENT;
-use crate::storage::{Disk, DiskError, again, disk_space, reserve, set_aside};
+use crate::storage::{Disk, DiskError, again, disk_space, lost_end, reserve, set_aside};
 use crate::types::{Epoch, NodeId, Now, Seq, Tip};
 use crate::work::StepCostCounters;
 
@@ -272,7 +273,7 @@ fn assemble_core(
         reconstruction: reconstruct::FileReconstructor::new(set_aside::read(&*setup.disk)?),
         scrub,
         indexer: indexer::Indexer::new(file.shelf()),
-        file_checker: file_check::FilePresenceChecker::new(now),
+        file_checker: file_check::FilePresenceChecker::new(lost_end::read(&*setup.disk)?, now),
         has_more_work: false,
         last_work: Default::default(),
         controller_runner: ControllerRunner::default(),

@@ -6,3 +6,4 @@ pub(super) mod end_tip;
 pub mod reconstruct;
 pub(super) mod repair;
 pub(super) mod suspect_blocks;
+pub mod truncated;

@@ -108,7 +108,8 @@ pub(super) enum NodeError {
     #[error(transparent)]
     Start(#[from] StartError),
     #[error(
-        "{error}. If no backup has these bytes, this command lists what is lost, and keeps the rest: packmaster ctl \
+        "{error}. With a backup made since the last pack, run `packmaster shelf repair {dir}/current.durus --from \
+         BACKUP`. If no backup has these bytes, this command lists what is lost, and keeps the rest: packmaster ctl \
          salvage {dir}"
     )]
     Damaged { error: StartError, dir: String },

@@ -281,32 +281,3 @@ fn a_truncated_file_is_repaired_although_nothing_reads_it() {
     }
     wait_until_equal();
 }
-
-#[test]
-fn a_repair_does_not_call_the_truncated_file_of_a_single_node_intact() {
-    let mut cluster = Builder::default().nodes(1).start();
-    let mut client = Client::connect(cluster.nodes[0].durus).unwrap();
-    client.new_oids(1).unwrap();
-    client.store(0, b"kept");
-    let file = cluster.nodes[0].file();
-    let short_len = fs::metadata(&file).unwrap().len();
-    client.store(0, b"lost");
-    // A start records the whole length as synced.
-    cluster.terminate(0);
-    cluster.launch(0);
-    cluster.wait_healthy();
-    let backup = tempfile::NamedTempFile::new().unwrap();
-    fs::copy(&file, backup.path()).unwrap();
-    fs::File::options().write(true).open(&file).unwrap().set_len(short_len).unwrap();
-    cluster.terminate(0);
-    let mut repair = std::process::Command::new(cluster_tests::binary::packmaster());
-    let output = repair
-        .args(["shelf", "repair"])
-        .arg(&file)
-        .arg("--from")
-        .arg(backup.path())
-        .output()
-        .unwrap();
-    assert_eq!(output.status.code(), Some(1), "{output:?}");
-    assert!(String::from_utf8_lossy(&output.stderr).contains("was truncated"), "{output:?}");
-}

@@ -5,13 +5,19 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow, bail};
 use packmaster_core::admin::render::shell::quoted;
+use packmaster_core::datadir::rescue;
 use packmaster_core::next_step;
 use packmaster_core::shelf::damage::reconstruct;
 use packmaster_core::shelf::damage::reconstruct::MergeOutcome;
+use packmaster_core::shelf::damage::truncated::{self, KnownFile};
 use packmaster_core::shelf::{self, Repaired, ShelfError, TornTail};
+use packmaster_core::storage::block_repair::read_unchecked;
 use packmaster_core::storage::set_aside::SetAsideFile;
-use packmaster_core::storage::task::{CURRENT, generation_of};
-use packmaster_core::storage::{Disk, DiskFile, set_aside, synced};
+use packmaster_core::storage::synced::{self, SyncedPosition};
+use packmaster_core::storage::task::{CURRENT, FIRST, generation_of};
+use packmaster_core::storage::{CHECK_BLOCK, Disk, DiskFile, lost_end, promise, set_aside};
+use packmaster_core::types::Chain;
+use packmaster_proto::control::LostEnd;
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::outln;
 
@@ -29,7 +35,8 @@ pub fn repair_damaged_file(args: &Args) -> Result<()> {
     let (dir, name) = split_dir_and_name(&args.file)?;
     let path = args.file.display();
     let disk = PosixDisk::new(dir);
-    let is_of_node = disk.read_link(CURRENT)?.is_some();
+    let current = disk.read_link(CURRENT)?;
+    let is_of_node = current.is_some();
     let disk = if is_of_node { disk.private() } else { disk.for_copies() };
     if is_of_node && args.from.is_none() {
         // A file that this user may not read need not be damaged.
@@ -42,19 +49,101 @@ pub fn repair_damaged_file(args: &Args) -> Result<()> {
     }
     let _lock = is_of_node.then(|| disk.lock()).transpose().context("stop the node first")?;
     let copy = args.from.as_deref().map(open_read_only).transpose()?;
-    let current = disk.read_link(CURRENT)?;
-    let is_current = name == CURRENT || current.as_deref() == Some(name);
+    let is_current = current.is_some_and(|current| name == CURRENT || name == current);
     if is_current
         && let Some(kept) = set_aside::read(&disk)?.filter(|kept| kept.is_all)
         && let Some(copy) = &copy
     {
         return reconstruct_set_aside_file(&disk, &kept, copy, &path.to_string());
     }
-    let repair = if is_of_node { shelf::repair_keeping_torn_tail } else { shelf::repair };
-    let repaired = repair(&disk, name, copy.as_ref());
-    if let Some(current) = current.filter(|_| is_current) {
-        check_not_truncated(&disk, &current, &path.to_string())?;
+    let is_changed = match &copy {
+        Some(copy) if is_current => repair_current_file(&disk, name, copy, args)?,
+        copy if is_of_node => {
+            print_repairs(shelf::repair_keeping_torn_tail(&disk, name, copy.as_ref()), args)?
+        }
+        copy => print_repairs(shelf::repair(&disk, name, copy.as_ref()), args)?,
+    };
+    if is_changed {
+        outln!("{path}: the file is intact now");
+    } else {
+        outln!("{path}: there is nothing to repair");
     }
+    Ok(())
+}
+
+/// Repairs a node's current file, and appends the end that it has lost. Returns whether the file was changed.
+fn repair_current_file(
+    disk: &dyn Disk,
+    name: &str,
+    copy: &Arc<dyn DiskFile>,
+    args: &Args,
+) -> Result<bool> {
+    let path = args.file.display();
+    let file = disk.open(name)?;
+    let known = read_known_file(disk)?;
+    let appended = truncated::append_lost_end(&*file, &known, copy)?;
+    if let Some(end) = appended {
+        outln!("{path}: appended its lost end, up to seq {}", end.seq);
+    }
+    let repaired = print_repairs(shelf::repair_keeping_torn_tail(disk, name, Some(copy)), args);
+    let len = file.len()?;
+    if len < known.synced_bytes {
+        let problem = format!(
+            "{path} was truncated, and still has only {len} of at least {} bytes. Try a newer backup of this database",
+            known.synced_bytes
+        );
+        repaired.with_context(|| format!("{problem}, made since the last pack"))?;
+        bail!(
+            "{problem}. If there is none, start the node: it fetches the rest from other nodes, but a single node \
+             continues WITHOUT those commits"
+        );
+    }
+    let is_changed = repaired? || appended.is_some();
+    if !is_changed && has_continued_without(disk, &*file, &**copy)? {
+        let backup = quoted(&args.from.clone().unwrap_or_default().to_string_lossy());
+        let restore = format!("restore --from {backup} --dry-run");
+        bail!(
+            "the node has already continued without the lost end of {path}, so that end cannot be appended\n{}",
+            next_step::ctl(restore, "Start the node. Then this shows what a restore would change")
+        );
+    }
+    Ok(is_changed)
+}
+
+fn read_known_file(disk: &dyn Disk) -> Result<KnownFile> {
+    let name = disk.read_link(CURRENT)?.unwrap_or_default();
+    // An imported file has the name of the first generation, whatever its generation is.
+    let is_about_file =
+        |noted: &SyncedPosition| name == FIRST || generation_of(&name) == Some(noted.generation);
+    let noted = synced::read(disk)?.filter(is_about_file);
+    let generation = noted.map(|noted| noted.generation).or(generation_of(&name));
+    let state = rescue::last_state(disk, "")?;
+    Ok(KnownFile {
+        base_hash: state
+            .and_then(|(state, ..)| Some(state.generation_record(generation?)?.base_hash)),
+        synced_bytes: noted.map_or(0, |noted| noted.offset),
+        promised: promise::read_without_syncing(disk)?.unwrap_or_default(),
+    })
+}
+
+/// Whether the copy has an end that the file has lost, and in whose place the node has written other transactions.
+fn has_continued_without(
+    disk: &dyn Disk,
+    file: &dyn DiskFile,
+    copy: &dyn DiskFile,
+) -> Result<bool> {
+    let Some(LostEnd { offset, .. }) = lost_end::read(disk)? else { return Ok(false) };
+    let is_equal = |at, len| -> Result<bool> {
+        Ok(read_unchecked(file, at, len)? == read_unchecked(copy, at, len)?)
+    };
+    let common_bytes = file.len()?.min(copy.len()?).saturating_sub(offset).min(CHECK_BLOCK);
+    Ok(is_equal(offset.saturating_sub(Chain::LEN as u64), Chain::LEN)?
+        && !is_equal(offset, common_bytes as usize)?)
+}
+
+/// Prints what a repair has done, or adds advice to its error. Returns whether the file was changed.
+fn print_repairs(repaired: Result<Repaired, ShelfError>, args: &Args) -> Result<bool> {
+    let path = args.file.display();
     let Repaired { written, cut, kept } = repaired.map_err(|error| match (&error, &args.from) {
         (ShelfError::Corrupt { .. }, None) => anyhow!("{error}\n{}", advice_without_copy(&path.to_string())),
         (ShelfError::Corrupt { .. }, Some(copy)) => anyhow!(
@@ -65,33 +154,17 @@ pub fn repair_damaged_file(args: &Args) -> Result<()> {
         _ => error.into(),
     })?;
     if written.is_empty() && cut.is_none() {
-        outln!("{path}: there is nothing to repair");
-        return Ok(());
+        return Ok(false);
     }
-    for range in &written {
-        outln!("{path}: repaired {} bytes at offset {}", range.end - range.start, range.start);
+    for adjacent in written.chunk_by(|before, after| before.end == after.start) {
+        let bytes: u64 = adjacent.iter().map(|range| range.end - range.start).sum();
+        outln!("{path}: repaired {bytes} bytes at offset {}", adjacent[0].start);
     }
     if let Some(TornTail { offset, len }) = cut {
         outln!("{path}: cut off an incomplete transaction of {len} bytes at offset {offset}");
     }
-    outln!("{path}: the file is intact now; the old bytes are kept in: {}", kept.join(" "));
-    Ok(())
-}
-
-/// Fails if a node's current file is shorter than the node has synced. Its hashes cannot show that.
-fn check_not_truncated(disk: &dyn Disk, name: &str, path: &str) -> Result<()> {
-    let Some(generation) = generation_of(name) else { return Ok(()) };
-    let synced_bytes = synced::recorded_offset(disk, generation)?;
-    let len = disk.open(name)?.len()?;
-    if len < synced_bytes {
-        bail!(
-            "{path} was truncated: it has {len} of at least {synced_bytes} bytes, and this command does not add the \
-             missing commits. If another node has them, start this node. Otherwise keep a copy of the file, and \
-             overwrite the file with a longer backup that was made since the last pack. A single node that starts \
-             now may continue WITHOUT those commits"
-        );
-    }
-    Ok(())
+    outln!("{path}: the old bytes are kept in: {}", kept.join(" "));
+    Ok(true)
 }
 
 /// Uses `copy` to reconstruct the file of a node that found the damage at its start, and set the damaged part aside.

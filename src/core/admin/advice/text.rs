@@ -155,7 +155,7 @@ impl Advice {
                 format!(
                     "must be stopped for this, but no other node: `{}`. BACKUP is a backup or replica made since the \
                      last pack (without one, salvage the file: see \"Damaged files\" in guides/trouble.md). Then start \
-                     the node, and the others repair themselves: `{}`",
+                     the node, and any others repair themselves: `{}`",
                     at.stop_command(), at.start_command()
                 ),
             ),

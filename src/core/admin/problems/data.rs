@@ -1,6 +1,6 @@
 //! Data that is damaged, lost, or not where it should be.
 
-use packmaster_proto::control::Imported;
+use packmaster_proto::control::{Imported, LostEnd};
 
 use super::nodes::findings_per_member;
 use super::{Facts, Finding, advise_log};
@@ -35,15 +35,37 @@ pub(super) fn find_differing_pack_results(facts: &Facts<'_>) -> Vec<Finding> {
 
 pub(super) fn find_lost_transactions(facts: &Facts<'_>) -> Vec<Finding> {
     let view = facts.view;
-    let mut losses = view.state.losses.iter();
-    if !losses.any(|loss| view.now_wall_us.abs_diff(loss.at_wall_us) < LOSS_REPORT_DURATION_US) {
-        return Vec::new();
+    let is_recent = |wall_us| view.now_wall_us.abs_diff(wall_us) < LOSS_REPORT_DURATION_US;
+    let mut findings = Vec::new();
+    if view.state.losses.iter().any(|loss| is_recent(loss.at_wall_us)) {
+        let count = view.state.lost_transactions;
+        findings.push(Finding::new(
+            format!(
+                "Up to {count} acknowledged transactions were LOST so far with durability local."
+            ),
+            ctl("orphans list", "shows the files that contain the lost transactions"),
+        ));
     }
-    let count = view.state.lost_transactions;
-    vec![Finding::new(
-        format!("Up to {count} acknowledged transactions were LOST so far with durability local."),
-        ctl("orphans list", "shows the files that contain the lost transactions"),
-    )]
+    let last_restore = view.state.restores.as_ref().and_then(|restores| restores.done.last());
+    for (member, beat) in view.fresh_beats() {
+        if let Some(lost) = beat.report().files.as_ref().and_then(|files| files.lost_end)
+            && is_recent(lost.at_wall_us)
+            && last_restore.is_none_or(|restore| restore.generation <= lost.generation)
+        {
+            findings.push(describe_lost_end(&member.name, lost));
+        }
+    }
+    findings
+}
+
+fn describe_lost_end(name: &str, LostEnd { after_seq, bytes, .. }: LostEnd) -> Finding {
+    let text = format!(
+        "{name} started with a data file that was truncated, or replaced by an older copy: the commits that it had \
+         after seq {after_seq} ({bytes} bytes or more) are LOST."
+    );
+    let why = "if a backup or an archive has those commits: shows what a restore would change. It would discard the \
+        commits since that start";
+    Finding::new(text, ctl("restore --from BACKUP --dry-run", why)).about(name)
 }
 
 pub(super) fn find_damaged_files(facts: &Facts<'_>) -> Vec<Finding> {

@@ -110,10 +110,15 @@ pub(super) fn why_election_is_blocked(
     };
     let describe = |id| describe_voter_report(state, id, reports.get(&id), counted);
     let each: Vec<String> = state.voters().into_iter().map(describe).collect();
+    let remedy = if state.data_members().count() > 1 {
+        "Start every member: the nodes reconstruct damaged files from each other, if every byte is intact on some \
+         node. Otherwise"
+    } else {
+        "Unless the node corrects the damage by itself,"
+    };
     Some(format!(
-        "{missing}: {}. Start every member: the nodes reconstruct damaged files from each other, if every byte is \
-         intact on some node. Otherwise you need a backup, or `packmaster ctl salvage`. Data that a node has set aside \
-         is in orphans/",
+        "{missing}: {}. {remedy} you need a backup, or `packmaster ctl salvage`. Data that a node has set aside is in \
+         orphans/",
         each.join("; ")
     ))
 }

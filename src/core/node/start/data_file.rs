@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use packmaster_proto::control::LostEnd;
+
 use super::{StartError, in_file, links};
 use crate::shelf::damage::reconstruct::find_single_bit_repair;
 use crate::shelf::{self, IncrementalSha1, OpenedShelf, Shelf, ShelfError};
@@ -9,8 +11,8 @@ use crate::storage::block_repair::read_unchecked;
 use crate::storage::loss::{self, LossBound};
 use crate::storage::set_aside::{self, SetAsideFile, SetAsidePiece};
 use crate::storage::task::{CURRENT, FIRST, RECOVERING, generation_of};
-use crate::storage::{Disk, DiskError, DiskFile, promise, synced};
-use crate::types::{Epoch, Generation, Now, Tip};
+use crate::storage::{Disk, DiskError, DiskFile, lost_end, promise, synced};
+use crate::types::{Epoch, Generation, Now, Seq, Tip};
 
 /// The blank file that is current while the data is fetched from other nodes.
 const BLANK: &str = "g00000001-blank.durus";
@@ -76,7 +78,10 @@ pub(super) fn open_current_file(
     }
     let name = link.unwrap_or_else(|| FIRST.to_string());
     finish_orphaning_damaged_file(&**disk, &name)?;
-    let opened = Shelf::open_proved_by(&**disk, &name, hashing);
+    let opened = match Shelf::open_proved_by(&**disk, &name, hashing) {
+        Err(error) if promised > Epoch(0) => Err(explain_lost_seal(&**disk, &name, error)?),
+        opened => opened,
+    };
     if let Err(damage @ (ShelfError::Corrupt { .. } | ShelfError::NotShelf { .. })) = &opened
         && others
         && (promised > Epoch(0) || was_used && !matches!(promise::read(&**disk), Ok(Some(_))))
@@ -93,6 +98,23 @@ pub(super) fn open_current_file(
     }
     let (opened, damage) = in_file(&name, opened)?;
     cut_unverified_end(&**disk, opened, damage, promised, others, now, log)
+}
+
+/// A file that was truncated in its seal looks like a plain Durus file. But it is damaged, and must not be adopted.
+fn explain_lost_seal(
+    disk: &dyn Disk,
+    name: &str,
+    error: ShelfError,
+) -> Result<ShelfError, DiskError> {
+    if !matches!(error, ShelfError::Plain { .. } | ShelfError::Torn { .. }) {
+        return Ok(error);
+    }
+    let len = disk.open(name)?.len()?;
+    let Some(noted) = synced::read(disk)?.filter(|noted| noted.offset > len) else {
+        return Ok(error);
+    };
+    let why = format!("the file was truncated, and had at least {} bytes", noted.offset);
+    Ok(ShelfError::Corrupt { name: name.to_owned(), offset: len, seq: Seq(0), why })
 }
 
 /// Keeps aside what follows the verified part of the file, records a loss if that was damage, and cuts it off.
@@ -130,6 +152,14 @@ fn cut_unverified_end(
         let found = DamagedFileAtStart { name: &name, generation, len, synced_offset: noted };
         write_loss_record(disk, loss, &found, piece)?;
     } else if tip.offset < noted {
+        let lost = LostEnd {
+            generation: generation.0,
+            after_seq: tip.seq.0,
+            offset: tip.offset,
+            bytes: noted - tip.offset,
+            at_wall_us: now.wall_us,
+        };
+        lost_end::write(disk, &lost)?;
         let ends = match torn {
             Some(_) => "ends inside its last transaction: cut there, the piece is kept",
             None => "ends with an earlier transaction",

@@ -406,6 +406,15 @@ fn a_file_that_lacks_synced_data_is_damaged_even_if_the_rest_is_sound() {
     assert!(on(&disk, true).cx.voter.unrecovered_loss().is_none());
 }
 
+#[test]
+fn a_file_that_was_truncated_anywhere_before_the_end_of_its_seal_is_fetched_again() {
+    for len in 0..crate::shelf::blank_file_bytes().len() {
+        let (disk, whole) = in_use();
+        put(&disk, FIRST, &whole[..len]);
+        assert!(on(&disk, true).cx.voter.unrecovered_loss().is_some(), "{len}");
+    }
+}
+
 /// Its base is damaged, too.
 #[test]
 fn a_damaged_file_that_was_cut_short_has_no_bound() {

@@ -107,8 +107,8 @@ impl DamagedBlockTable {
                 ReadError::Damaged
             }
             Some(_) => ReadError::Failed(format!(
-                "{error}: this is the only node, so no other node can repair the file: replace the data directory from \
-                 a backup, or see `packmaster ctl status` if you have no backup"
+                "{error}: this is the only node, so no other node can repair the file. `packmaster ctl status` \
+                 says what to do"
             )),
             None => ReadError::Failed(error.to_string()),
         }
@@ -219,8 +219,8 @@ pub fn mark_block_suspect(generation: Generation, block: u64, cx: &mut Context) 
         return;
     }
     cx.damage.found_block_count += 1;
-    slog::warn!(cx.log, "a block of the data file is damaged: it is repaired from the other nodes, and requests that \
-        need it wait"; "generation" => generation.0, "offset" => block);
+    slog::warn!(cx.log, "a block of the data file is damaged: {}", repair_outlook(cx);
+        "generation" => generation.0, "offset" => block);
     cx.damage.add_suspect_block(generation, block, cx.now);
     cx.request_heartbeat();
 }
@@ -233,11 +233,18 @@ pub fn mark_blocks_suspect(generation: Generation, blocks: &BTreeSet<u64>, cx: &
         return;
     }
     cx.damage.found_block_count += new;
-    slog::warn!(cx.log, "blocks of the data file are damaged: they are repaired from the other nodes, and requests \
-        that need them wait";
+    slog::warn!(cx.log, "blocks of the data file are damaged: {}", repair_outlook(cx);
         "generation" => generation.0, "offset" => blocks.first().copied().unwrap_or(0), "blocks" => new);
     blocks.iter().for_each(|block| cx.damage.add_suspect_block(generation, *block, cx.now));
     cx.request_heartbeat();
+}
+
+fn repair_outlook(cx: &Context) -> &'static str {
+    if cx.control.data_members().count() > 1 {
+        "the bytes are repaired from the other nodes, and requests that need them wait"
+    } else {
+        "this is the only node, so see `packmaster ctl status`"
+    }
 }
 
 /// Collects the suspect blocks that the core's own reads have noted since the last call.
