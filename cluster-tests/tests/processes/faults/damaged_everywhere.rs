@@ -179,6 +179,27 @@ fn the_same_damage_everywhere_is_kept_and_named_and_a_backup_repairs_it() {
 }
 
 #[test]
+fn a_backup_completes_a_file_after_all_nodes_have_started_without_its_end() {
+    let (mut cluster, _) = packed();
+    (0..3).for_each(|i| _ = cluster.terminate(i));
+    let file = cluster.nodes[0].file();
+    let backup = cluster.dir().join("backup.durus");
+    fs::copy(&file, &backup).expect("copy a data file");
+    let short = data_of(&file, 20);
+    for i in 0..3 {
+        let file = fs::File::options().write(true).open(cluster.nodes[i].file());
+        file.and_then(|file| file.set_len(short)).expect("truncate a data file");
+        cluster.launch(i);
+        cluster.wait_logged(i, "node is up", 2);
+    }
+    cluster.kill(0);
+    let repair = format!("packmaster shelf repair {} --from {}", file.display(), backup.display());
+    let repaired = cluster.type_line(&repair);
+    assert_eq!(repaired.code, Some(1), "the repair cannot know that nothing else is missing");
+    assert!(fs::read(file).unwrap() == fs::read(backup).unwrap(), "{}", repaired.stderr);
+}
+
+#[test]
 fn verify_does_not_wait_for_a_repair_that_no_node_can_supply() {
     let (cluster, _) = packed();
     cluster.nodes.iter().for_each(|node| spoil(&node.file(), data_of(&node.file(), 16)));

@@ -15,7 +15,7 @@ use packmaster_core::storage::block_repair::read_unchecked;
 use packmaster_core::storage::set_aside::SetAsideFile;
 use packmaster_core::storage::synced::{self, SyncedPosition};
 use packmaster_core::storage::task::{CURRENT, FIRST, generation_of};
-use packmaster_core::storage::{CHECK_BLOCK, Disk, DiskFile, lost_end, promise, set_aside};
+use packmaster_core::storage::{CHECK_BLOCK, Disk, DiskFile, loss, lost_end, promise, set_aside};
 use packmaster_core::types::Chain;
 use packmaster_proto::control::LostEnd;
 use packmaster_server::disk::posix::PosixDisk;
@@ -87,10 +87,18 @@ fn repair_current_file(
     }
     let repaired = print_repairs(shelf::repair_keeping_torn_tail(disk, name, Some(copy)), args);
     let len = file.len()?;
-    if len < known.synced_bytes {
+    let Some(synced_bytes) = known.synced_bytes else {
+        repaired?;
+        bail!(
+            "the node has already started without the end of its file, so it is unknown whether {path} is complete. \
+             Start the node: it fetches the rest from the master. If no master is elected, the cluster can continue \
+             with the longest file: see \"Most disks are lost\" in guides/trouble.md"
+        );
+    };
+    if len < synced_bytes {
         let problem = format!(
-            "{path} was truncated, and still has only {len} of at least {} bytes. Try a newer backup of this database",
-            known.synced_bytes
+            "{path} was truncated, and still has only {len} of at least {synced_bytes} bytes. Try a newer backup of \
+             this database"
         );
         repaired.with_context(|| format!("{problem}, made since the last pack"))?;
         bail!(
@@ -118,11 +126,13 @@ fn read_known_file(disk: &dyn Disk) -> Result<KnownFile> {
     let noted = synced::read(disk)?.filter(is_about_file);
     let generation = noted.map(|noted| noted.generation).or(generation_of(&name));
     let state = rescue::last_state(disk, "")?;
+    let promised = promise::read_without_syncing(disk)?.unwrap_or_default();
+    let is_length_lost = loss::read(disk, promised)?.is_some_and(|loss| loss.end == u64::MAX);
     Ok(KnownFile {
         base_hash: state
             .and_then(|(state, ..)| Some(state.generation_record(generation?)?.base_hash)),
-        synced_bytes: noted.map_or(0, |noted| noted.offset),
-        promised: promise::read_without_syncing(disk)?.unwrap_or_default(),
+        synced_bytes: (!is_length_lost).then(|| noted.map_or(0, |noted| noted.offset)),
+        promised,
     })
 }
 
@@ -146,8 +156,8 @@ fn print_repairs(repaired: Result<Repaired, ShelfError>, args: &Args) -> Result<
     let path = args.file.display();
     let Repaired { written, cut, kept } = repaired.map_err(|error| match (&error, &args.from) {
         (ShelfError::Corrupt { .. }, None) => anyhow!("{error}\n{}", advice_without_copy(&path.to_string())),
-        (ShelfError::Corrupt { .. }, Some(copy)) => anyhow!(
-            "{error}\n{} has no bytes that match the hashes at that offset: try another copy. Without a copy, \
+        (ShelfError::Corrupt { .. } | ShelfError::NotShelf { .. }, Some(copy)) => anyhow!(
+            "{error}\n{} has no bytes that match the hashes there: try another copy. Without a copy, \
              `packmaster shelf salvage` lists what is lost",
             copy.display()
         ),

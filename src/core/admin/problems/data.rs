@@ -60,7 +60,7 @@ pub(super) fn find_lost_transactions(facts: &Facts<'_>) -> Vec<Finding> {
 
 fn describe_lost_end(name: &str, LostEnd { after_seq, bytes, .. }: LostEnd) -> Finding {
     let text = format!(
-        "{name} started with a data file that was truncated, or replaced by an older copy: the commits that it had \
+        "{name} started with a data file that was truncated, or replaced by an older copy: any commits that it had \
          after seq {after_seq} ({bytes} bytes or more) are LOST."
     );
     let why = "if a backup or an archive has those commits: shows what a restore would change. It would discard the \

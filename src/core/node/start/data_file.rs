@@ -100,13 +100,16 @@ pub(super) fn open_current_file(
     cut_unverified_end(&**disk, opened, damage, promised, others, now, log)
 }
 
-/// A file that was truncated in its seal looks like a plain Durus file. But it is damaged, and must not be adopted.
+/// A file that has lost its seal can look like a plain or new Durus file. But it is damaged, and must not be adopted.
 fn explain_lost_seal(
     disk: &dyn Disk,
     name: &str,
     error: ShelfError,
 ) -> Result<ShelfError, DiskError> {
-    if !matches!(error, ShelfError::Plain { .. } | ShelfError::Torn { .. }) {
+    if !matches!(
+        error,
+        ShelfError::NotShelf { .. } | ShelfError::Plain { .. } | ShelfError::Torn { .. }
+    ) {
         return Ok(error);
     }
     let len = disk.open(name)?.len()?;

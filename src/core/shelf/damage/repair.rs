@@ -31,6 +31,8 @@ const BIT_SEARCH_TX_BYTES_MAX: usize = 16 << 10;
 const COMBINED_BLOCKS_MAX: usize = 6;
 /// Bytes that are hashed or compared at a time; a multiple of the block size.
 const COMPARE_CHUNK_BYTES: u64 = 1 << 20;
+/// The prefix and the length of the base. A shorter file is the beginning of every Durus file.
+const BASE_HEADER_BYTES: u64 = 16;
 const BLOCKS_PER_WRITE: usize = 1024;
 const BACKUP_HEADER_BYTES_MAX: u64 = 64 << 10;
 
@@ -95,7 +97,9 @@ fn repair_file(
             (Ok(_) | Err(ShelfError::Corrupt { .. }), Some(reached)) => {
                 find_transaction_repair(&file, reached, copy)?
             }
-            (Ok(_) | Err(ShelfError::Corrupt { .. }), None) => find_base_repair(&file, copy)?,
+            (Ok(_) | Err(ShelfError::Corrupt { .. } | ShelfError::NotShelf { .. }), None) => {
+                find_base_repair(&file, copy)?
+            }
             _ => None,
         };
         match (patches, scanned) {
@@ -133,7 +137,7 @@ fn find_transaction_repair(
     if let Some(copy) = copy
         && let Some(bytes) = transaction_at(copy, at, 0)?.filter(|bytes| proved(bytes))
     {
-        return Ok(Some(vec![(at, bytes.into())]));
+        return Ok(Some(vec![(at, extend_over_zeros(file, copy, at, bytes)?.into())]));
     }
     if let Some(mut bytes) = transaction_at(file, at, 0)?
         && let Some((place, bit)) = find_flipped_bit(&before, &bytes)
@@ -150,6 +154,29 @@ fn find_transaction_repair(
         }
     }
     Ok(None)
+}
+
+/// Extends the `patch` at `at` by the copy's next transactions, as long as the file has only zeros in their place.
+/// Otherwise each transaction of a long gap would take its own syncs, and its own file for the old bytes.
+fn extend_over_zeros(
+    file: &Arc<dyn DiskFile>,
+    copy: &Arc<dyn DiskFile>,
+    at: u64,
+    mut patch: Vec<u8>,
+) -> Result<Vec<u8>, DiskError> {
+    while patch.len() < BLOCKS_PER_WRITE * CHECK_BLOCK as usize {
+        let from = at + patch.len() as u64;
+        let before = Chain(patch.last_chunk().copied().unwrap_or_default());
+        let Some(next) = transaction_at(copy, from, 0)? else { break };
+        let to = from + next.len() as u64;
+        let is_gap =
+            to <= file.len()? && read_zero_padded(file, from, to)?.iter().all(|byte| *byte == 0);
+        if !is_gap || verify(&before, &next).is_err() {
+            break;
+        }
+        patch.extend(next);
+    }
+    Ok(patch)
 }
 
 /// The transaction at `at`, with the bits `flipped` of its length flipped. None if the file is too short for it.
@@ -300,9 +327,8 @@ fn base_matches_seal(
     Ok(check_chain(&Chain(sha.finalize().into()), &seal, &chain).is_ok())
 }
 
-/// Whether the verified base belongs to this file, and not to another one that is also valid. It does if its seal is
-/// that of this file, if the first transaction after the seal is chained to it, or if this file is only the beginning
-/// of the copy.
+/// Whether the verified base belongs to this file, and not to another one that is also valid. It does if this file is
+/// only the beginning of the copy, or if it has or continues one of the copy's chains.
 fn base_belongs_to_file(
     file: &Arc<dyn DiskFile>,
     copy: &Arc<dyn DiskFile>,
@@ -312,12 +338,34 @@ fn base_belongs_to_file(
     let len = file.len()?;
     if len < seal.offset {
         let last = len - len % CHECK_BLOCK;
-        return Ok(differing.iter().all(|block| *block >= last)
+        return Ok(len >= BASE_HEADER_BYTES
+            && differing.iter().all(|block| *block >= last)
             && read_zero_padded(file, last, len)? == read_zero_padded(copy, last, len)?);
     }
-    let ours = read_zero_padded(file, seal.offset - Chain::LEN as u64, seal.offset)?;
-    let next = transaction_at(file, seal.offset, 0)?;
-    Ok(ours == seal.chain.0 || next.is_some_and(|next| verify(&seal.chain, &next).is_ok()))
+    if has_chain(file, seal)? || has_transaction_after(file, seal)? {
+        return Ok(true);
+    }
+    // Appends after a truncation leave zeros from the base up to some later transaction.
+    let mut shares_chain = Ok(false);
+    let mut last = *seal;
+    let scanned = Scan::up_to(copy.clone(), copy.len()?).finish(&mut |found| {
+        if let (ScanItem::Chained { tip, .. }, Ok(false)) = (found, &shares_chain) {
+            shares_chain = has_chain(file, &tip);
+            last = tip;
+        }
+    });
+    if let Err(ShelfError::Io(error)) = scanned {
+        return Err(error);
+    }
+    Ok(shares_chain? || has_transaction_after(file, &last)?)
+}
+
+fn has_chain(file: &Arc<dyn DiskFile>, tip: &Tip) -> Result<bool, DiskError> {
+    Ok(read_zero_padded(file, tip.offset - Chain::LEN as u64, tip.offset)? == tip.chain.0)
+}
+
+fn has_transaction_after(file: &Arc<dyn DiskFile>, tip: &Tip) -> Result<bool, DiskError> {
+    Ok(transaction_at(file, tip.offset, 0)?.is_some_and(|next| verify(&tip.chain, &next).is_ok()))
 }
 
 fn read_zero_padded(file: &Arc<dyn DiskFile>, from: u64, to: u64) -> Result<Vec<u8>, DiskError> {
@@ -403,129 +451,4 @@ fn unused_file_name(disk: &dyn Disk, name: &str) -> Result<String, DiskError> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::shelf::adopt;
-    use crate::shelf::testing::{commit, get, plain_file, put};
-    use crate::storage::mem::MemDisk;
-
-    const NAME: &str = "site.durus";
-
-    /// A file with a base of three blocks and some transactions. Also returns the end of the seal.
-    fn file(text: &str) -> (MemDisk, Vec<u8>, u64) {
-        let disk = MemDisk::new();
-        let data: Vec<Vec<u8>> = (0..3).map(|nth| text.repeat(3000 + nth).into_bytes()).collect();
-        let all = [(0, &data[0][..], &[][..]), (1, &data[1][..], &[]), (2, &data[2][..], &[])];
-        put(&disk, NAME, &plain_file(&all, &[]));
-        adopt(&disk, NAME).unwrap();
-        let mut shelf = Shelf::open(&disk, NAME).unwrap().shelf;
-        let base = shelf.base_end();
-        for nth in 0..4 {
-            commit(&mut shelf, &[(nth, text.as_bytes(), &[])]);
-        }
-        drop(shelf);
-        let bytes = get(&disk, NAME);
-        (disk, bytes, base)
-    }
-
-    fn copy_of(bytes: &[u8]) -> Arc<dyn DiskFile> {
-        let disk = MemDisk::new();
-        put(&disk, "copy", bytes);
-        disk.open("copy").unwrap()
-    }
-
-    #[test]
-    fn a_single_flipped_bit_of_a_transaction_is_repaired() {
-        let (disk, right, base) = file("x");
-        let second = {
-            let shelf = Shelf::open(&disk, NAME).unwrap().shelf;
-            shelf.end_of(crate::types::Seq(1)).unwrap() as usize
-                ..shelf.end_of(crate::types::Seq(2)).unwrap() as usize
-        };
-        assert!(second.start > base as usize);
-        for at in second {
-            let mut bad = right.clone();
-            bad[at] ^= 1 << (at % 8);
-            put(&disk, NAME, &bad);
-            let repaired =
-                repair(&disk, NAME, None).unwrap_or_else(|error| panic!("{at}: {error}"));
-            assert!(get(&disk, NAME) == right, "{at}: {repaired:?}");
-            let kept = get(&disk, &repaired.kept[0]);
-            let block = at / 4096 * 4096;
-            let was = &bad[block..bad.len().min(block + 4096)];
-            assert!(kept.ends_with(was), "the old bytes are saved");
-            disk.remove(&repaired.kept[0]).unwrap();
-        }
-    }
-
-    #[test]
-    fn any_damage_is_repaired_from_a_copy_with_other_damage() {
-        let (disk, right, base) = file("abc");
-        let flipped = |places: &[usize]| {
-            let mut bytes = right.clone();
-            places.iter().for_each(|at| bytes[*at] ^= 255);
-            bytes
-        };
-        let end = right.len();
-        for (ours, theirs) in [
-            (vec![3], vec![]),
-            (vec![12], vec![]),
-            (vec![100, 5000], vec![]),
-            (vec![100], vec![5000]),
-            (vec![100, end - 9], vec![9000, end - 300]),
-            (vec![base as usize - 5], vec![]),
-            (vec![base as usize + 9, end - 50], vec![]),
-        ] {
-            put(&disk, NAME, &flipped(&ours));
-            let repaired = repair(&disk, NAME, Some(&copy_of(&flipped(&theirs))));
-            match ours[..] {
-                // The file does not even look like a Durus file.
-                [3] => assert!(matches!(repaired, Err(ShelfError::NotShelf { .. }))),
-                _ => {
-                    let repaired = repaired.unwrap_or_else(|error| panic!("{ours:?}: {error}"));
-                    assert!(get(&disk, NAME) == right, "{ours:?} {theirs:?}: {repaired:?}");
-                }
-            }
-        }
-    }
-
-    #[test]
-    fn no_bytes_are_copied_from_another_database() {
-        let (disk, right, _) = file("abc");
-        let (_, other, _) = file("xyz");
-        let mut bad = right.clone();
-        bad[5000] ^= 1;
-        put(&disk, NAME, &bad);
-        for copy in [None, Some(copy_of(&other))] {
-            let refused = repair(&disk, NAME, copy.as_ref());
-            assert!(matches!(refused, Err(ShelfError::Corrupt { .. })), "{refused:?}");
-            assert!(get(&disk, NAME) == bad);
-        }
-    }
-
-    #[test]
-    fn a_truncated_base_is_completed_from_a_copy() {
-        let (disk, right, base) = file("abc");
-        for len in [20, 5000, 8192, base as usize - 1] {
-            put(&disk, NAME, &right[..len]);
-            repair(&disk, NAME, Some(&copy_of(&right))).unwrap();
-            assert!(get(&disk, NAME) == right[..base as usize], "{len}");
-        }
-    }
-
-    #[test]
-    fn a_torn_end_is_completed_from_a_copy_or_cut_off() {
-        let (disk, right, _) = file("abc");
-        let torn = &right[..right.len() - 7];
-        put(&disk, NAME, torn);
-        repair(&disk, NAME, Some(&copy_of(&right))).unwrap();
-        assert!(get(&disk, NAME) == right);
-        put(&disk, NAME, torn);
-        let repaired = repair(&disk, NAME, None).unwrap();
-        let TornTail { offset, len } = repaired.cut.unwrap();
-        assert_eq!(offset + len, torn.len() as u64);
-        assert!(get(&disk, NAME) == right[..offset as usize]);
-        assert!(get(&disk, &repaired.kept[0]) == torn[offset as usize..]);
-        assert_eq!(repair(&disk, NAME, None).unwrap(), Repaired::default());
-    }
-}
+mod tests;

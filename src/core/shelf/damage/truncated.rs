@@ -18,8 +18,8 @@ const CHUNK_BYTES: u64 = 1 << 20;
 pub struct KnownFile {
     /// The chain of its seal, if the Raft log has it.
     pub base_hash: Option<Chain>,
-    /// The length that was recorded as synced.
-    pub synced_bytes: u64,
+    /// The length that was recorded as synced. None if a start has already recorded the truncation as a loss.
+    pub synced_bytes: Option<u64>,
     /// The node's promised epoch.
     pub promised: Epoch,
 }
@@ -54,6 +54,7 @@ fn find_usable_end(
     }
     let mut last_chain_in_file = None;
     let mut has_known_base = false;
+    let mut first_end_from_synced = None;
     let mut end = None;
     let scanned = Scan::up_to(copy.clone(), copy.len()?).finish(&mut |found| {
         let (ScanItem::Seal { tip, .. } | ScanItem::Chained { tip, .. }) = found else { return };
@@ -61,14 +62,21 @@ fn find_usable_end(
         if tip.offset <= len {
             last_chain_in_file = Some(tip.offset - Chain::LEN as u64);
         }
-        let still_shows_loss = tip.epoch < known.promised && tip.offset < known.synced_bytes;
-        if tip.epoch == known.promised || still_shows_loss {
+        let is_too_short = known.synced_bytes.is_none_or(|synced| tip.offset < synced);
+        if !is_too_short {
+            first_end_from_synced.get_or_insert(tip.offset);
+        }
+        if tip.epoch == known.promised || (tip.epoch < known.promised && is_too_short) {
             end = Some(tip);
         }
     });
     // A damaged copy is useful up to its damage.
     if let Err(error @ ShelfError::Io(_)) = scanned {
         return Err(error);
+    }
+    // All databases that began empty have the same base. But a transaction of this one ended at the synced length.
+    if first_end_from_synced.is_some_and(|offset| Some(offset) != known.synced_bytes) {
+        return Ok(None);
     }
     let continues = match last_chain_in_file {
         Some(chain_offset) => has_same_bytes_from(chain_offset, file, &**copy)?,
@@ -121,7 +129,7 @@ mod tests {
     fn known(tips: &[Tip]) -> KnownFile {
         KnownFile {
             base_hash: Some(tips[0].chain),
-            synced_bytes: tips[3].offset,
+            synced_bytes: Some(tips[3].offset),
             promised: Epoch(1),
         }
     }
@@ -151,6 +159,8 @@ mod tests {
         }
         let other_base = KnownFile { base_hash: Some(Chain([7; 20])), ..known(&tips) };
         assert!(completed(&[], &other_base, &whole).is_empty());
+        let other_length = KnownFile { synced_bytes: Some(tips[3].offset + 1), ..known(&tips) };
+        assert!(completed(&[], &other_length, &whole).is_empty());
     }
 
     #[test]

@@ -211,8 +211,8 @@ impl PreparedRestore {
             last.is_some_and(|last| last.seq > plan.present_seq && plan.damage.is_none());
         let is_foreign = has_other_chain || is_ahead || warnings::has_foreign_base(&file, &cluster);
         let owner = archive.and_then(|archive| warnings::other_cluster(archive, &cluster));
-        let owner = owner
-            .or(is_foreign.then(|| "another cluster, or of this one before a rescue".to_owned()));
+        let owner = owner.or(is_foreign
+            .then(|| "another cluster, or of this one before a rescue or a loss".to_owned()));
         if let Some(since_us) = owner.as_ref().map(|_| 0).or(last.map(|last| last.time_us)) {
             // The transactions of a damaged file cannot be counted.
             let commits = request_preview(&node, State::CommitsSinceWallUs(since_us));

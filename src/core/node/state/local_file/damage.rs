@@ -108,7 +108,7 @@ impl DamagedBlockTable {
             }
             Some(_) => ReadError::Failed(format!(
                 "{error}: this is the only node, so no other node can repair the file. `packmaster ctl status` \
-                 says what to do"
+                 says how to repair it from a backup"
             )),
             None => ReadError::Failed(error.to_string()),
         }
