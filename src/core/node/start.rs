@@ -32,8 +32,8 @@
 //! (`shelf::damage::bad_base`, `repair`). If other parts of the file are damaged, it is put aside from there on
 //! (`storage::set_aside`). A master sends that again. Without one, the nodes restore their files from each other
 //! (`reconstruct`, `put_back`). A file that lacks something before the offset that was noted as synced counts as
-//! damaged, too, even if it looks complete or as if a crash has interrupted an append. Only a single node continues with
-//! a file that is too short (`storage::lost_end`).
+//! damaged, too, even if it looks complete or as if a crash has interrupted an append. Only a single node
+//! continues with a file that is too short (`storage::lost_end`).
 //!
 //! A file that is damaged in both copies is lost. If only the link is missing, nothing is lost, provided that it is
 //! certain which file it pointed to (`links`).
