@@ -4,6 +4,7 @@ use std::fs;
 
 use cluster_tests::client::{Client, Committed, record};
 use cluster_tests::cluster::{Builder, Cluster};
+use packmaster::admin::model::Status;
 
 use crate::copies::own_archive::set;
 use crate::packs::low_space::{
@@ -90,6 +91,13 @@ fn long_run_a_master_without_room_hands_over_for_the_advised_pack() {
         for (node, process) in cluster.nodes.iter().enumerate() {
             process.small_disk().fill(if node == master { 20 } else { 40 } * MIB);
         }
+        // Advice from the time while the disks were being filled is outdated.
+        cluster.wait_for("all nodes to report their filled disks", 60, |cluster| {
+            let status: Status = serde_json::from_str(&cluster.ctl(&["status"]).stdout).ok()?;
+            let is_short = status.problems.iter().any(|it| it.code == "no_space_for_pack");
+            let are_filled = status.nodes.iter().all(|node| node.disk.free_bytes <= 41 * MIB);
+            (are_filled && is_short).then_some(())
+        });
         cluster.type_line(&wait_problem(&cluster, "pack_needed").advice).done();
         assert_ne!(cluster.master(), master);
         wait_in_sync(&cluster, master, 2);
