@@ -7,6 +7,7 @@ pub mod new_base;
 mod old_files;
 pub mod outdated_file;
 pub mod packing;
+mod pending_space;
 pub mod rebase;
 pub mod rebase_stats;
 mod release;

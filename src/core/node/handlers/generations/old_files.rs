@@ -7,7 +7,7 @@
 use packmaster_proto::control::{NodeReport, OldFile, ReleasedFile, RetentionClass};
 use serde::{Deserialize, Serialize};
 
-use super::release::PendingSpace;
+use super::pending_space::PendingSpace;
 use super::{GenerationHandler, generation_of_file, is_cancelled_pack_leftover};
 use crate::delays::{OLD_FILES_EVERY_MS, RetryTimer};
 use crate::node::state::{Context, WaitingCommits, archive, local_file, peers, way_back};
@@ -24,7 +24,7 @@ pub struct OldFiles {
     was_settled: bool,
     /// Oldest first.
     pub(super) files: Vec<RetainedFile>,
-    pub(super) space_being_freed: Option<PendingSpace>,
+    pub(super) space_being_freed: PendingSpace,
     /// The newest pre-restore generation that was removed to free space.
     pub(super) newest_evicted_pre_restore: Generation,
     /// The files that were removed to free space, oldest first.
@@ -105,7 +105,10 @@ impl OldFiles {
     /// Closes and deletes the files in `gone`, which the caller has already taken out of `files`.
     pub(super) fn delete_files(&mut self, gone: Vec<RetainedFile>, cx: &mut Context) {
         let releasable = gone.iter().filter(|file| file.class.is_some());
-        self.expect_freed_bytes(releasable.map(|file| file.bytes).sum(), cx);
+        if let Some(free_bytes) = cx.file.free_disk_bytes() {
+            let bytes = releasable.map(|file| file.bytes).sum();
+            self.space_being_freed.add_removal(bytes, free_bytes, cx.now);
+        }
         let open: Vec<_> = gone.iter().map(|file| cx.file.take_old(file.generation)).collect();
         cx.drop_on_other_thread(open);
         let oldest = self.files.first().map_or(cx.file.generation(), |old| old.generation);

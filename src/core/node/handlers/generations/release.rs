@@ -1,7 +1,6 @@
 //! Removes older files that would otherwise be kept, when their space is needed. `policy::keep` gives the order.
 
 use packmaster_proto::control::{ReleasedFile, RetentionClass};
-use serde::{Deserialize, Serialize};
 
 use super::GenerationHandler;
 use super::old_files::{OldFiles, RetainedFile};
@@ -9,20 +8,8 @@ use crate::control::Member;
 use crate::node::state::{Context, WaitingCommits, local_file, peers};
 use crate::policy::disk_space;
 use crate::policy::keep::why_was_kept_text;
-use crate::types::Now;
 
-/// The space of a removed file is expected to be free after this time at the latest.
-const SPACE_FREED_WITHIN_MS: u64 = 30_000;
 const REPORTED_RELEASES_MAX: usize = 8;
-
-/// Files that were removed, and whose space the disk does not show as free yet.
-#[derive(Clone, Copy, Serialize, Deserialize)]
-pub(super) struct PendingSpace {
-    pub(super) bytes: u64,
-    /// The least free space since the removal. Commits continue to use space meanwhile.
-    lowest_free_bytes_seen: u64,
-    removed_at: Now,
-}
 
 /// Whether a part of the needed space is of use.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -36,31 +23,8 @@ pub(super) enum SpaceNeed {
 impl OldFiles {
     /// The space that this node can free, or is freeing.
     pub fn releasable_bytes(&self, cx: &Context) -> u64 {
-        self.removable_files(cx).map(|file| file.bytes).sum::<u64>() + self.bytes_being_freed()
-    }
-
-    pub fn is_freeing_space(&self) -> bool {
-        self.space_being_freed.is_some()
-    }
-
-    fn bytes_being_freed(&self) -> u64 {
-        self.space_being_freed.map_or(0, |pending| pending.bytes)
-    }
-
-    pub(super) fn expect_freed_bytes(&mut self, bytes: u64, cx: &Context) {
-        let Some(lowest_free_bytes_seen) = cx.file.free_disk_bytes() else { return };
-        let bytes = bytes + self.bytes_being_freed();
-        self.space_being_freed =
-            Some(PendingSpace { bytes, lowest_free_bytes_seen, removed_at: cx.now });
-    }
-
-    pub(super) fn stop_waiting_if_freed(&mut self, free_bytes: u64, now: Now) {
-        let Some(pending) = &mut self.space_being_freed else { return };
-        pending.lowest_free_bytes_seen = pending.lowest_free_bytes_seen.min(free_bytes);
-        let has_arrived = free_bytes - pending.lowest_free_bytes_seen >= pending.bytes / 2;
-        if has_arrived || now.since_ms(pending.removed_at) >= SPACE_FREED_WITHIN_MS {
-            self.space_being_freed = None;
-        }
+        self.removable_files(cx).map(|file| file.bytes).sum::<u64>()
+            + self.space_being_freed.bytes()
     }
 
     /// Releases files if less than `needed` bytes are free. Returns whether that much space is about to become free.
@@ -71,11 +35,11 @@ impl OldFiles {
         cx: &mut Context,
     ) -> bool {
         let Some(free) = cx.file.free_disk_bytes() else { return false };
-        self.stop_waiting_if_freed(free, cx.now);
+        self.space_being_freed.forget_arrived_and_overdue(free, cx.now);
         if free >= needed {
             return false;
         }
-        let mut expected = free + self.bytes_being_freed();
+        let mut expected = free + self.space_being_freed.bytes();
         // Members and the archive may have caught up since the files were classified.
         if self.files.iter().any(|file| file.class > Some(RetentionClass::Spare)) {
             self.classify_for_retention(cx);

@@ -306,7 +306,7 @@ impl GenerationHandler {
         let is_changing = has_grown
             || space.growth.recent_growth_bytes() >= gain_bytes_min / 8
             || !space.last_pack_or_rebase.is_due(SPACE_FREED_AFTER_PACK_MS, cx.now)
-            || self.old_files.is_freeing_space();
+            || self.old_files.space_being_freed.bytes() > 0;
         if is_changing
             || waiting.bytes > 0
             || space.measure_timer.is_due(FREE_SPACE_EVERY_MS, cx.now)
@@ -328,9 +328,10 @@ impl GenerationHandler {
         cx.file.set_free_disk_bytes(cx.setup.disk.free_bytes().ok());
         let Some(free_bytes) = cx.file.free_disk_bytes() else { return };
         self.space.new_file_bytes = new_file_bytes;
-        self.old_files.stop_waiting_if_freed(free_bytes, cx.now);
+        let own_bytes = file_bytes + new_file_bytes;
+        self.old_files.space_being_freed.on_measured(free_bytes, own_bytes, cx.now);
         let releasable_bytes = self.old_files.releasable_bytes(cx);
-        let mut bytes = free_bytes.saturating_add(file_bytes + new_file_bytes + releasable_bytes);
+        let mut bytes = free_bytes.saturating_add(own_bytes + releasable_bytes);
         let has_settled = self.space.last_pack_or_rebase.is_due(SPACE_FREED_AFTER_PACK_MS, cx.now);
         if let Some(before) = cx.file.capacity() {
             // The files of a pack that has just ended take a moment to go, or to count as older files.
