@@ -79,7 +79,10 @@ pub(super) fn advise_rescue(view: &ClusterView) -> Option<Advice> {
 /// Advises `promote --accept-loss` in place of a rescue, if two data nodes and a witness still have a Raft leader.
 pub(super) fn advise_accepting_loss(view: &ClusterView, status: &Status) -> Option<Advice> {
     let dropped = status.nodes.iter().find(|node| node.is(NodeRole::Dropped))?;
-    let is_possible = view.raft_leader.is_some() && view.raft_voters().len() == 3;
+    // The leader refuses a node that is still checking its disk after a start.
+    let is_possible = view.raft_leader.is_some()
+        && view.raft_voters().len() == 3
+        && view.takes_part(NodeId(dropped.id));
     let has_more = |node: &NodeStatus| {
         node.answering && (node.tip_epoch, node.seq) > (dropped.tip_epoch, dropped.seq)
     };
