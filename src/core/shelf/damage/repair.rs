@@ -31,7 +31,7 @@ const BIT_SEARCH_TX_BYTES_MAX: usize = 16 << 10;
 const COMBINED_BLOCKS_MAX: usize = 6;
 /// Bytes that are hashed or compared at a time; a multiple of the block size.
 const COMPARE_CHUNK_BYTES: u64 = 1 << 20;
-/// The prefix and the length of the base. A shorter file is the beginning of every Durus file.
+/// The prefix and the length of the base. Fewer bytes do not tell one database from another.
 const BASE_HEADER_BYTES: u64 = 16;
 const BLOCKS_PER_WRITE: usize = 1024;
 const BACKUP_HEADER_BYTES_MAX: u64 = 64 << 10;

@@ -1,8 +1,8 @@
 //! The space of removed files that the disk does not show as free yet.
 //!
 //! While a node expects such space, it releases no other file for it. That must not keep a pack or a commit waiting for
-//! space that has come and gone. So what the node writes meanwhile counts as arrived, however fast it writes. Another
-//! program can still hide the arrival, but only until that removal's own deadline.
+//! space that has come and gone. So the node adds its own writes to the free space before it looks for an increase.
+//! Another program can still hide the increase, but only until that removal's own deadline.
 
 use serde::{Deserialize, Serialize};
 
