@@ -69,6 +69,23 @@ fn a_repair_succeeds_only_when_a_backup_has_completed_the_file() {
 }
 
 #[test]
+fn a_truncated_file_without_a_record_of_its_length_is_completed_or_called_doubtful() {
+    let (cluster, older, newest) = stopped_with_backups();
+    let file = cluster.nodes[0].file();
+    let whole = fs::read(&file).unwrap();
+    fs::remove_file(file.with_file_name("synced")).unwrap();
+    truncate(&cluster, file_len(older.as_ref()));
+    cluster.type_line(&repair_command(&cluster, &newest)).done();
+    assert!(fs::read(&file).unwrap() == whole);
+
+    fs::remove_file(file.with_file_name("promise")).unwrap();
+    truncate(&cluster, file_len(older.as_ref()));
+    let refused = cluster.type_line(&repair_command(&cluster, &newest));
+    assert_eq!(refused.code, Some(1), "{}", refused.stdout);
+    assert!(refused.stderr.contains("may have been truncated"), "{}", refused.stderr);
+}
+
+#[test]
 fn a_start_without_the_lost_commits_is_reported_until_they_are_restored() {
     let (mut cluster, older, newest) = stopped_with_backups();
     // A clean stop must not erase the record of the former length.

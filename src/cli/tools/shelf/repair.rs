@@ -115,6 +115,13 @@ fn repair_current_file(
             next_step::ctl(restore, "Start the node. Then this shows what a restore would change")
         );
     }
+    if !is_changed && synced_bytes == 0 && copy.len()? > len {
+        bail!(
+            "{path} may have been truncated: the copy is longer, and the node has no record of its file's length. \
+             Nothing was appended, because nothing proves that the copy continues this file. Try another backup of \
+             this database, made since the last pack"
+        );
+    }
     Ok(is_changed)
 }
 

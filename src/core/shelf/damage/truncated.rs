@@ -18,7 +18,8 @@ const CHUNK_BYTES: u64 = 1 << 20;
 pub struct KnownFile {
     /// The chain of its seal, if the Raft log has it.
     pub base_hash: Option<Chain>,
-    /// The length that was recorded as synced. None if a start has already recorded the truncation as a loss.
+    /// The length that was recorded as synced, or 0 without a record. None if a start has already recorded the
+    /// truncation as a loss.
     pub synced_bytes: Option<u64>,
     /// The node's promised epoch.
     pub promised: Epoch,
@@ -53,6 +54,7 @@ fn find_usable_end(
         return Ok(None);
     }
     let mut last_chain_in_file = None;
+    let mut has_transaction = false;
     let mut has_known_base = false;
     let mut first_end_from_synced = None;
     let mut end = None;
@@ -61,6 +63,7 @@ fn find_usable_end(
         has_known_base |= known.base_hash == Some(tip.chain);
         if tip.offset <= len {
             last_chain_in_file = Some(tip.offset - Chain::LEN as u64);
+            has_transaction |= matches!(found, ScanItem::Chained { .. });
         }
         let is_too_short = known.synced_bytes.is_none_or(|synced| tip.offset < synced);
         if !is_too_short {
@@ -75,7 +78,12 @@ fn find_usable_end(
         return Err(error);
     }
     // All databases that began empty have the same base. But a transaction of this one ended at the synced length.
-    if first_end_from_synced.is_some_and(|offset| Some(offset) != known.synced_bytes) {
+    // Without a record of that length, only a transaction in the file tells them apart.
+    let may_be_same_database = match known.synced_bytes {
+        Some(0) => has_transaction,
+        synced => first_end_from_synced.is_none() || first_end_from_synced == synced,
+    };
+    if !may_be_same_database {
         return Ok(None);
     }
     let continues = match last_chain_in_file {
@@ -170,6 +178,15 @@ mod tests {
             let known = KnownFile { promised, ..known(&tips) };
             assert_eq!(completed(&[], &known, &whole).len() as u64, end.offset);
         }
+    }
+
+    #[test]
+    fn without_a_recorded_length_only_a_file_with_a_transaction_is_completed() {
+        let (whole, tips) = history(1);
+        let known = KnownFile { synced_bytes: Some(0), ..known(&tips) };
+        assert!(completed(&whole[..tips[1].offset as usize], &known, &whole) == whole);
+        let base = &whole[..tips[0].offset as usize];
+        assert!(completed(base, &known, &whole) == base);
     }
 
     #[test]
