@@ -8,6 +8,7 @@ use packmaster_models::data_voters::DataVoters;
 use packmaster_models::identity::Identity;
 use packmaster_models::raft_rejoin::RaftRejoin;
 use packmaster_models::raft_voters::RaftVoters;
+use packmaster_models::started_voter::{self, StartedVoter};
 use packmaster_models::{
     data_voters, fall, hold, identity, one_at_a_time, raft_rejoin, raft_voters,
 };
@@ -330,4 +331,26 @@ fn a_voter_rejoins_in_larger_scopes() {
         .reached(&[LateSnapshot]);
     hold("five, three terms", RaftRejoin::new(raft_rejoin::Scope { terms: 3, ..REJOINS_OF_FIVE }))
         .reached(&[LostAckCounted]);
+}
+
+// ---- a started node has missed changes of the voters ----
+
+const STARTED: started_voter::Scope = started_voter::Scope { nodes: 4, changes: 3 };
+
+#[test]
+fn started_nodes_do_not_wait_for_each_other() {
+    let _guard = one_at_a_time();
+    hold("started voter", StartedVoter::new(STARTED));
+    hold("started voter", StartedVoter::new(started_voter::Scope { nodes: 5, changes: 2 }));
+}
+
+#[test]
+fn each_rule_of_a_started_voter_is_needed() {
+    use started_voter::Rule::*;
+    let _guard = one_at_a_time();
+    for rule in
+        [OthersVotersElect, EachPeersVoters, OnlyCandidatesCount, NewestMajority, NewerMembersHeard]
+    {
+        fall("started voter", StartedVoter::new(STARTED).without(rule), "MajorityElects");
+    }
 }
