@@ -22,7 +22,7 @@
 //! | `Beat`: seqs | base, durable and committed are at most the written one |
 //! | `Beat.position` of an open master, as what it had | its chain is in this node's own file |
 //! | `PeerView.acked_seq`, `.promised`, `.disk_uuid` about this node | see "claims"; the sender must have that seq itself |
-//! | `Beat.raft_applied` | until the next heartbeat of the same node |
+//! | `Beat.raft_applied`, `.raft_voters` | until the next heartbeat of the same node |
 //! | `Append.commit` | its chain is in the file; or, up to what the append verifies, at most [`SEQ_AHEAD_MAX`] ahead |
 //! | `Append.acknowledged_seq` | at most [`SEQ_AHEAD_MAX`] after what this node and the master's heartbeat have |
 //! | `Append.prev`, `AppendReply` tips and points, `CommonPoint`, `Probe`, `ProbeReply.match` | the chain is in this node's file |

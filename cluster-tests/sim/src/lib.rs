@@ -31,7 +31,7 @@ pub mod world;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-pub use options::{Crowding, Options, SlowJob, StallScenario};
+pub use options::{Crowding, MissedChanges, Options, SlowJob, StallScenario};
 use trace::Trace;
 use world::World;
 

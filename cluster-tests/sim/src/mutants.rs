@@ -23,7 +23,7 @@ use crate::world::script::{
     APPEND_AT_CUT, CUT_ID, LATE_ACK, LATE_CUT, LATE_SEAL, LOST_ELSEWHERE, SHOWN_ALONE, STOPPED,
     Script,
 };
-use crate::{Crowding, Options, SlowJob, StallScenario, crash, run};
+use crate::{Crowding, MissedChanges, Options, SlowJob, StallScenario, crash, run};
 
 fn with_speed(physics: ThroughputLimits) -> Options {
     Options { faults_ms: 2000, physics: Some(physics), ..Options::default() }
@@ -332,6 +332,10 @@ impl MutantTestSetup {
             | M::DozeLosesTicks
             | M::DozesBesideWork
             | M::DozesBesideSilentPeer => Options::with_idleness(),
+            M::OldVotersElect => Options::with_missed_changes(1, MissedChanges::NeverReceived),
+            M::OldMajorityAwaited | M::NewerMemberUnheard => {
+                Options::with_missed_changes(3, MissedChanges::NeverReceived)
+            }
             M::CutOffStaysReady => Options::with_cuts(),
             M::QuietLaneIgnored | M::LinksNotProbed | M::CutOffElectedAgain => {
                 Options::with_hindrance(StallScenario::Master)

@@ -27,6 +27,13 @@ pub enum StallScenario {
     SlowFailover,
 }
 
+/// Why a node's Raft log lacks changes of the members.
+#[derive(Clone, Copy, Debug)]
+pub enum MissedChanges {
+    NeverReceived,
+    DiskReset,
+}
+
 #[derive(Clone, Debug)]
 pub struct Options {
     pub nodes: usize,
@@ -39,6 +46,8 @@ pub struct Options {
     pub two_stay: bool,
     /// A member is away for long, while other members get new disks or rejoin. No other disk is damaged.
     pub away: bool,
+    /// A node starts with a Raft log that lacks changes of the members.
+    pub missed_changes: Option<MissedChanges>,
     /// With `witness`: the disk of a data node is replaced or reset while the other one has every commit. No other disk
     /// is damaged.
     pub loses_disk: bool,
@@ -193,6 +202,7 @@ impl Default for Options {
             witness: false,
             two_stay: false,
             away: false,
+            missed_changes: None,
             loses_disk: false,
             rescue: false,
             gives_up: false,
@@ -465,6 +475,18 @@ impl Options {
     /// One member is away: a learner if there are spares, and otherwise one of the nodes.
     pub fn with_member_away(nodes: usize, spares: usize) -> Options {
         Options { nodes, spares, away: true, ..Options::around_a_scenario("majority") }
+    }
+
+    pub fn with_missed_changes(nodes: usize, how: MissedChanges) -> Options {
+        let usual = Options::around_a_scenario("majority");
+        Options {
+            nodes,
+            spares: 2,
+            missed_changes: Some(how),
+            faults: false,
+            last_pack_permille: 0,
+            ..usual
+        }
     }
 
     /// Two data nodes and a witness, and one of the data nodes loses its disk.

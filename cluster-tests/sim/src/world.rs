@@ -25,6 +25,7 @@ mod liveness;
 mod machines;
 mod maintenance;
 mod members;
+mod missed_changes;
 mod most;
 mod network;
 mod obstacles;
@@ -157,6 +158,7 @@ pub struct World {
     /// When each election began, and whether an administrator had asked for it.
     fences: Vec<(u64, bool)>,
     idle_watch: Option<idle::IdleWatch>,
+    withheld_log: Option<missed_changes::WithheldLog>,
     /// With `late_beats`: the last heartbeat of each process, by node and boot.
     last_heartbeats: BTreeMap<(usize, u64), PeerMessage>,
     /// The send times of the commits that are not answered yet.
@@ -306,6 +308,7 @@ impl World {
             elections: Vec::new(),
             fences: Vec::new(),
             idle_watch: None,
+            withheld_log: None,
             last_heartbeats: BTreeMap::new(),
             sent_at: BTreeMap::new(),
             all_since: None,
@@ -353,7 +356,10 @@ impl World {
         }
         self.begin_proxies();
         self.begin_copies();
-        if self.options.spares > 0 && !self.options.away && self.options.crowding.is_none() {
+        let are_members_scripted = self.options.away
+            || self.options.missed_changes.is_some()
+            || self.options.crowding.is_some();
+        if self.options.spares > 0 && !are_members_scripted {
             self.at(1_500_000, Event::Members);
         }
         if self.options.maintenance {
@@ -382,6 +388,8 @@ impl World {
             self.lose_master_and_accept();
         } else if self.options.away {
             self.change_disks_behind_a_member();
+        } else if let Some(how) = self.options.missed_changes {
+            self.start_after_missed_changes(how);
         } else if self.options.loses_disk {
             self.change_disk_beside_a_witness();
         } else if self.options.has_reserves {

@@ -348,27 +348,6 @@ impl PeerHealthTable {
         self.peer_status(peer, silence_ms, now) == PeerLiveness::Alive && !deaf
     }
 
-    /// Whether `others` can elect a Raft leader among themselves. Only those that take part count, and they must hear
-    /// each other.
-    pub fn can_elect_leader_among(
-        &self,
-        others: &[NodeId],
-        majority: usize,
-        silence_ms: u64,
-        now: Now,
-    ) -> bool {
-        let votes = |id: NodeId| {
-            self.peer_status(id, silence_ms, now) == PeerLiveness::Alive
-                && self.heartbeat(id).is_some_and(|beat| beat.takes_part)
-        };
-        let hears = |id: NodeId, of: NodeId| {
-            self.liveness_seen_by(id, of, silence_ms, now) == Some(PeerLiveness::Alive)
-        };
-        let voters: Vec<NodeId> = others.iter().copied().filter(|id| votes(*id)).collect();
-        let heard = |id: NodeId| voters.iter().filter(|of| **of != id && hears(id, **of)).count();
-        voters.iter().any(|id| 1 + heard(*id) >= majority)
-    }
-
     /// How `voters`, which include this node `me`, see `whom`.
     pub fn count_votes(
         &self,

@@ -21,7 +21,7 @@ use crate::ledger::DiskCondition;
 /// minute.
 const STEP_WITHIN_US: u64 = 120_000_000;
 /// Longer than any run, in microseconds.
-const FOR_GOOD_US: u64 = 3_600_000_000;
+pub(super) const FOR_GOOD_US: u64 = 3_600_000_000;
 /// What a node logs when it believes an accusation.
 const BELIEVED: &str = "this node has forgotten what it promised";
 /// What a node logs when its quarantine is disproved.
@@ -38,7 +38,7 @@ struct AbsentMemberView {
     disks: Vec<[u8; 16]>,
 }
 
-fn name(node: usize) -> String {
+pub(super) fn name(node: usize) -> String {
     format!("n{}", node + 1)
 }
 
@@ -243,7 +243,7 @@ impl World {
 
     // ---- what administrators and disks do ----
 
-    fn add_spare(&mut self, node: usize, role: &str) {
+    pub(super) fn add_spare(&mut self, node: usize, role: &str) {
         self.begin_calm();
         let add = AddMember { node: name(node), role: role.into(), ..AddMember::default() };
         self.ask_until("the new member to take part", &Verb::AddMember(add), |world| {
@@ -251,7 +251,7 @@ impl World {
         });
     }
 
-    fn remove_for_good(&mut self, node: usize) {
+    pub(super) fn remove_for_good(&mut self, node: usize) {
         let remove = RemoveMember { node: name(node), force: true, ..RemoveMember::default() };
         self.ask_until("the removed member to end", &Verb::RemoveMember(remove), |world| {
             world.hosts[node].refused
@@ -308,7 +308,7 @@ impl World {
     // ---- waiting ----
 
     /// Whether the node runs, and has recovered everything that its disk lost.
-    fn is_whole(&self, node: usize) -> bool {
+    pub(super) fn is_whole(&self, node: usize) -> bool {
         let (disk_state, says) = (self.hosts[node].medium.lock(), self.ledger.says(node));
         let has = |name: &str| disk_state.durable_names().contains_key(name);
         let is_marked = [RECOVERING, REJOINING, AMNESIAC].into_iter().any(has);
@@ -331,7 +331,7 @@ impl World {
     }
 
     /// Heals everything, and waits until the cluster is healthy.
-    fn wait_settled(&mut self) {
+    pub(super) fn wait_settled(&mut self) {
         self.begin_calm();
         self.make_well();
         self.wait_until("a master", |world| {
@@ -341,7 +341,7 @@ impl World {
         self.status_asked = None;
     }
 
-    fn wait_until(&mut self, what: &str, done: impl Fn(&World) -> bool) {
+    pub(super) fn wait_until(&mut self, what: &str, done: impl Fn(&World) -> bool) {
         self.ask_until(what, &Verb::SetPause(SetPause::default()), done);
     }
 

@@ -40,6 +40,9 @@ impl World {
         if let Some(watch) = &mut self.idle_watch {
             watch.on_send((from, to), &message, self.now);
         }
+        if self.withheld_log.as_mut().is_some_and(|log| log.intercept(to, &message)) {
+            return;
+        }
         self.keep_beat(from, &message);
         self.ledger.is_sent_when_missing(from, &message, self.sent_again_bytes_max());
         if !self.all_ever {

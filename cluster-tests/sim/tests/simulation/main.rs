@@ -43,6 +43,7 @@ mod filling;
 mod full_disks;
 mod indexes;
 mod limits;
+mod missed_changes;
 mod progress;
 mod readiness;
 mod restores;

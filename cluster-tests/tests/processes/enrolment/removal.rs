@@ -140,3 +140,22 @@ fn long_run_a_replaced_disk_loses_its_certificate_unless_the_new_disk_uses_it() 
     let new = serial(&hosts.wait_healthy(0, 3), "n3");
     assert!(new != old && find_revoked(&hosts, &new).is_err());
 }
+
+#[test]
+fn a_node_that_was_down_forms_a_majority_with_a_member_that_it_has_never_seen() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let [mut first, second, third] = hosts.three_nodes();
+    third.stop();
+    let _fourth = hosts.join(0, APP);
+    hosts.wait_until(1, "the new voter", |status| {
+        status.node("n4").is_some_and(|node| node.has_its_role())
+    });
+    hosts.type_in(1, "packmaster ctl member remove n1 --force --reason test --wait");
+    first.wait_ended();
+    let writers = hosts.writers(APP, "w");
+    drop(second);
+    let _third = hosts.start(2, "packmaster join");
+    hosts.wait_until(2, "the present members", |status| status.node("n4").is_some());
+    writers.wait_for_commits();
+    hosts.check(writers, 2, "--port=2972");
+}

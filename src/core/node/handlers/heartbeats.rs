@@ -283,6 +283,7 @@ pub fn base_heartbeat(cx: &Context) -> Beat {
         raft_leader: cx.raft.driver().leader().map_or(0, |leader| leader.0),
         raft_applied: cx.raft.driver().applied(),
         raft_commit_unstored: cx.raft.driver().is_commit_unstored(),
+        raft_voters: voter::raft_voters_to_report(cx),
         views: voter::views_of_peers(cx),
         flow: peers::flow_report(cx),
         speed: speed::own_node_speed(cx),

@@ -39,8 +39,10 @@ pub struct UnconfirmedMembership {
     reported_new_addresses: BTreeMap<NodeId, ReportedAddress>,
     /// The address of a second process that ran while the member answered. Only an administrator can move it there.
     duplicate_process_addresses: BTreeMap<NodeId, String>,
-    /// Nodes that may be members which this node does not know yet. They are only used to connect.
+    /// Nodes that may be members which this node does not know yet. It connects to them.
     hints: BTreeMap<NodeId, MemberMessage>,
+    /// The last heartbeats of those nodes, while this node takes no part (`voter::electorate`).
+    hinted_heartbeats: BTreeMap<NodeId, (Beat, Now)>,
     has_sent_connect_action: bool,
 }
 
@@ -70,6 +72,11 @@ impl UnconfirmedMembership {
     getters!(ref join_candidates: BTreeMap<NodeId, (MemberMessage, Now)>);
     getters!(ref hints: BTreeMap<NodeId, MemberMessage>);
     getters!(ref duplicate_process_addresses: BTreeMap<NodeId, String>);
+    getters!(ref hinted_heartbeats: BTreeMap<NodeId, (Beat, Now)>);
+
+    pub fn record_hinted_heartbeat(&mut self, from: NodeId, beat: Beat, now: Now) {
+        self.hinted_heartbeats.insert(from, (beat, now));
+    }
 
     fn remember_join_candidate(&mut self, member: MemberMessage, now: Now) {
         self.join_candidates.retain(|_, (earlier, _)| earlier.name != member.name);
@@ -100,9 +107,18 @@ pub fn admit_peer_message(
 ) -> Result<PeerMessage, IgnoreReason> {
     let Some(member) = cx.control.member(from) else {
         // If this node is behind, a newer member may be the Raft leader, which sends this node the missing entries.
-        let may_lead = cx.control.may_be_newer(from)
-            && matches!(message.kind, Some(MessageKind::Raft(_) | MessageKind::Rejoined(_)));
-        return if may_lead { Ok(message) } else { Err(IgnoreReason::NoMember) };
+        return match message.kind {
+            Some(MessageKind::Raft(_) | MessageKind::Rejoined(_))
+                if cx.control.may_be_newer(from) =>
+            {
+                Ok(message)
+            }
+            Some(MessageKind::Beat(beat)) if cx.members.hints.contains_key(&from) => {
+                voter::on_newer_member_heartbeat(from, *beat, cx);
+                Err(IgnoreReason::NoMember)
+            }
+            _ => Err(IgnoreReason::NoMember),
+        };
     };
     let known_disk = member.disk_uuid;
     if let Some(MessageKind::Beat(beat)) = &message.kind {
@@ -153,6 +169,7 @@ pub fn on_members_changed(cx: &mut Context) {
 /// may be the Raft leader.
 fn connect_to_members(cx: &mut Context) {
     cx.members.hints.retain(|id, _| cx.control.may_be_newer(*id));
+    cx.members.hinted_heartbeats.retain(|id, _| cx.members.hints.contains_key(id));
     let origin = cx.control.origin().map(|id| id.to_vec().into()).unwrap_or_default();
     let hinted = cx.members.hints.values().cloned();
     let members = cx.control.members().map(Member::message).chain(hinted).collect();
@@ -338,7 +355,7 @@ pub fn on_members_reported(members: Vec<MemberMessage>, last_node: u64, cx: &mut
     connect_to_newer_members(members, cx);
 }
 
-/// Notes nodes that may be members which this node does not know yet. The hints are only used to connect.
+/// Notes nodes that may be members which this node does not know yet.
 fn connect_to_newer_members(members: Vec<MemberMessage>, cx: &mut Context) {
     let has_changed = |member: &MemberMessage| {
         let id = NodeId(member.id);

@@ -3,6 +3,7 @@
 mod barrier;
 mod confirm;
 mod disks;
+mod electorate;
 mod fence;
 mod legacy_quarantine;
 mod new_disk;
@@ -16,8 +17,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 pub use self::{
-    barrier::*, confirm::*, disks::*, fence::*, legacy_quarantine::*, new_disk::*, outdated::*,
-    rejoin::*, rollback_check::*, standing::*,
+    barrier::*, confirm::*, disks::*, electorate::*, fence::*, legacy_quarantine::*, new_disk::*,
+    outdated::*, rejoin::*, rollback_check::*, standing::*,
 };
 use crate::delays::RetryTimer;
 use crate::node::state::{Context, DiskTaskPurpose, Event};

@@ -111,7 +111,7 @@ pub(super) fn transfer_lead_for_stale_member(stale: &Beat, cx: &mut Context) {
 }
 
 /// Whether the sender knows the same rescues. Raft indexes of a cluster and of its successor cannot be compared.
-fn has_same_rescues(beat: &Beat, cx: &Context) -> bool {
+pub(super) fn has_same_rescues(beat: &Beat, cx: &Context) -> bool {
     let ours = cx.control.rescues().iter().map(|id| &id[..]);
     beat.rescues.iter().map(|id| &id[..]).eq(ours)
 }

@@ -13,6 +13,7 @@
 
 use packmaster_proto::control::{Beat, OddityKind};
 
+use super::electorate::others_have_a_leader;
 use crate::control::is_successor;
 use crate::node::state::{
     Context, DiskTaskPurpose, OwnDiskTrust, VotingEligibilityChange, consensus, members, peers,
@@ -20,7 +21,6 @@ use crate::node::state::{
 };
 use crate::plausible::PeerClaimKind;
 use crate::policy::quorums::reports_needed;
-use crate::replication::quorum::majority;
 use crate::storage::task::{DiskTask, REJOINING};
 use crate::types::NodeId;
 
@@ -30,7 +30,8 @@ pub fn mark_outdated_disk_for_rejoin(cx: &mut Context) {
     if !cx.voter.has_rollback_marker() || cx.tasks.has_purpose(is_marker) {
         return;
     }
-    if matches!(cx.voter.disk_trust, OwnDiskTrust::Superseded(_)) || others_have_a_leader(cx) {
+    let can_rejoin = others_have_a_leader(cx) && !mutant!(AmnesiacTakesPart);
+    if can_rejoin || matches!(cx.voter.disk_trust, OwnDiskTrust::Superseded(_)) {
         cx.queue_task(DiskTaskPurpose::Outdated, DiskTask::Create { name: REJOINING.into() });
     } else {
         voter::end_quarantine_if_disproved(cx);
@@ -113,17 +114,6 @@ pub fn orphan_file_discarded_by_rescue(name: String, cx: &mut Context) {
     cx.file.close_old_shelves_if(|old| old == name);
     let to = format!("orphans/{name}-replaced-{}", cx.now.wall_us);
     cx.queue_task(DiskTaskPurpose::Housekeeping, DiskTask::Rename { from: name, to });
-}
-
-fn others_have_a_leader(cx: &Context) -> bool {
-    let voters = cx.control.raft_voters();
-    let others: Vec<NodeId> = voters.iter().copied().filter(|id| *id != cx.setup.id).collect();
-    let leads =
-        |id: &NodeId| peers::live_heartbeat(*id, cx).is_some_and(|beat| beat.raft_leader == id.0);
-    let most = majority(voters.len());
-    let silence_ms = cx.setup.timing.silence_ms;
-    let can_elect = cx.peers.health().can_elect_leader_among(&others, most, silence_ms, cx.now);
-    can_elect && others.iter().any(leads) && !mutant!(AmnesiacTakesPart)
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@
 //!   it waits for silent members only as long as it takes to consider a node dead. So a cluster starts with any
 //!   majority. Without a majority it waits, however long that takes. (What only an absent member remembers is not
 //!   known; see TESTING.md.) For the Raft log it waits without a time limit, as long as the other nodes can elect a
-//!   leader, who will send it. If they need this node's vote for that, it votes without the log.
+//!   leader, who will send it. If they need this node's vote for that, it votes without the log (`electorate`).
 //!
 //! This never accuses a sound disk: everything that is compared was durable on it before another node heard of it, and
 //! neither a promise nor, within an epoch, an acknowledged position ever goes back. But a message may be wrong or
@@ -37,6 +37,7 @@ use packmaster_proto::control::{Beat, PeerView};
 use serde::{Deserialize, Serialize};
 
 use super::Voter;
+use super::electorate::{can_others_elect_leader, newest_raft_voters};
 use crate::node::state::{
     AMNESIA_REMEDY, Context, DiskTaskPurpose, OwnDiskTrust, VotingEligibilityChange, consensus,
     voter,
@@ -251,17 +252,12 @@ pub fn end_rollback_check_if_proved(cx: &mut Context) {
     let caught_up = check.applied_index_by_member.values().all(|theirs| applied >= *theirs)
         || mutant!(ProvedWithoutLog);
     let known = heard_all && caught_up;
-    let silence_ms = cx.setup.timing.silence_ms;
-    let waited = cx.now.since_ms(check.started_at) >= silence_ms;
+    let waited = cx.now.since_ms(check.started_at) >= cx.setup.timing.silence_ms;
     // Learners cannot elect a leader. If they counted, two of three voters could wait for each other.
-    let voters = cx.control.raft_voters();
-    let most = majority(voters.len());
-    let others: Vec<NodeId> =
-        check.applied_index_by_member.keys().copied().filter(|id| voters.contains(id)).collect();
-    let mine = usize::from(voters.contains(&cx.setup.id));
-    let majority_heard = others.len() + mine >= most || mutant!(ProvedByTimeAlone);
-    let is_needed = !cx.peers.health().can_elect_leader_among(&others, most, silence_ms, cx.now)
-        || mutant!(LogNotAwaited);
+    let voters = newest_raft_voters(cx);
+    let heard_voters = voters.iter().filter(|id| heard(**id)).count();
+    let majority_heard = heard_voters >= majority(voters.len()) || mutant!(ProvedByTimeAlone);
+    let is_needed = !can_others_elect_leader(cx) || mutant!(LogNotAwaited);
     let waited_enough = waited && majority_heard && (caught_up || is_needed);
     if is_accused(cx) || !(known || waited_enough) {
         return;
