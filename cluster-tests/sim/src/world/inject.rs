@@ -177,7 +177,8 @@ impl World {
             Fault::WrongBuild { node, builds } => {
                 // Two wrong builders might agree on a wrong base, even if the first one has long finished.
                 let alone = self.wrong_builder.is_none_or(|first| first == node);
-                if self.hosts.len() == 1 || !alone {
+                // A node that begins alone has no other base to compare with (TESTING.md, "A single node").
+                if (self.options.nodes == 1 && node == 0) || !alone {
                     return false;
                 }
                 self.wrong_builder = Some(node);

@@ -134,6 +134,7 @@ const LOSS_SEEDS: u64 = 25;
 short_and_long!(
     random_seeds_keep_all_properties,
     members_join_and_leave_under_faults,
+    a_single_node_grows_under_faults,
     proxies_keep_their_clients_under_faults,
     proxies_in_every_kind_of_run,
     local_reads_keep_their_bound_under_faults,
@@ -175,6 +176,12 @@ fn members_join_and_leave_under_faults(length: Length) {
     let wanted =
         ["election: the voters change", "removed member that ends", "more members at the end"];
     length.all_happen(&options, MEMBER_SEEDS, &wanted);
+}
+
+/// The same for a cluster that begins as one node, as those of `serve` do.
+fn a_single_node_grows_under_faults(length: Length) {
+    let options = Options { nodes: 1, spares: 3, siege_permille: 0, ..Options::default() };
+    length.all_happen(&options, MEMBER_SEEDS, &["more members at the end"]);
 }
 
 fn proxies_keep_their_clients_under_faults(length: Length) {
