@@ -190,7 +190,10 @@ pub fn advice(view: &ClusterView, status: &Status) -> Vec<Advice> {
     }
     authority::add_own_ca_advice(view, status, &mut all_advice);
     all_advice.extend(advise_higher_priority_master(view, status));
-    for newcomer in view.newcomers.iter().filter(|newcomer| !was_removed(view, &newcomer.name)) {
+    let may_be_added = |newcomer: &&Member| {
+        !was_removed(view, &newcomer.name) && !lost::is_copy_of_grown_cluster(view)
+    };
+    for newcomer in view.newcomers.iter().filter(may_be_added) {
         let Member { name, peer, .. } = newcomer.clone();
         all_advice.push(Advice::AddMember { name, peer });
     }

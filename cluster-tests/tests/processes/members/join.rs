@@ -115,7 +115,14 @@ fn a_copy_from_before_the_cluster_grew_stops_when_a_member_reaches_it() {
     });
     cluster.wait_logged(0, "start the node with an empty one", 1);
     cluster.type_line(&cluster.advice(1, "cannot recover by itself")).done();
+    commit(&cluster, 1, b"without the copy");
+    let own_advice = cluster.wait_for("the same advice from the copy", 20, |cluster| {
+        let advice = cluster.try_status_of(0).ok()?.next.join("\n");
+        advice.contains("cannot recover by itself").then_some(advice)
+    });
+    assert!(!own_advice.contains("rescue") && !own_advice.contains("member add"), "{own_advice}");
     cluster.kill(0);
+    assert!(!cluster.nodes[0].log_text().contains("starts again with an empty Raft log"));
     put_aside(&cluster, 0, "copy");
     cluster.wait_for("a master", 20, |cluster| cluster.try_status().ok()?.master);
     cluster.launch(0);

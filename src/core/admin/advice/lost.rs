@@ -6,6 +6,7 @@ use super::{Advice, NodeLocation};
 use crate::admin::model::words::NodeRole;
 use crate::admin::model::{NodeStatus, Status};
 use crate::admin::view::ClusterView;
+use crate::control::PROVISIONAL_ID_MIN;
 use crate::control::is_successor;
 use crate::policy::eligible;
 use crate::policy::quorums::{self, VoterCounts};
@@ -55,9 +56,20 @@ pub(super) fn advise_on_foreign_database(at: NodeLocation) -> Advice {
     Advice::LookAtDirectory { at, why }
 }
 
+/// Whether this node's directory is from the time when it was the only member, and later members try to reach it.
+pub(super) fn is_copy_of_grown_cluster(view: &ClusterView) -> bool {
+    let quarantine = view.beat(view.own).and_then(|beat| beat.quarantined.as_ref());
+    view.state.members.len() == 1
+        && view.newcomers.iter().any(|newcomer| newcomer.id < PROVISIONAL_ID_MIN)
+        && quarantine.is_some_and(|quarantine| quarantine.cause() == QuarantineCause::Forgotten)
+}
+
 /// Advises a rescue, the last resort, if the nodes that answer can elect no Raft leader or master, and no others run.
 pub(super) fn advise_rescue(view: &ClusterView) -> Option<Advice> {
     if view.raft_voters().into_iter().any(|id| is_running_without_heartbeats(view, id)) {
+        return None;
+    }
+    if is_copy_of_grown_cluster(view) {
         return None;
     }
     let raft = VoterCounts::count(&view.raft_voters(), |id| view.takes_part(*id));

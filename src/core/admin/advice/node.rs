@@ -22,7 +22,7 @@ pub(super) fn most_urgent_node_advice(
     if let Some(why) = node.stopped.clone() {
         return Some(Advice::FreeSpaceToStart { at, why });
     }
-    if view.believe_to_be_alone.contains(&id) {
+    if view.believe_to_be_alone.contains(&id) || lost::is_copy_of_grown_cluster(view) {
         let why = "has a data directory that knows nothing of the other nodes, and cannot recover by itself. Stop the \
             node. If its disk is not mounted, mount it. Otherwise move the directory away. Then start the node, and \
             run `packmaster ctl status` again";

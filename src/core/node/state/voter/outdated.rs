@@ -30,7 +30,9 @@ pub fn mark_outdated_disk_for_rejoin(cx: &mut Context) {
     if !cx.voter.has_rollback_marker() || cx.tasks.has_purpose(is_marker) {
         return;
     }
-    let can_rejoin = others_have_a_leader(cx) && !mutant!(AmnesiacTakesPart);
+    // A copy that knows no other member may have acknowledged commits alone. An administrator decides about it.
+    let knows_others = cx.control.members().count() > 1;
+    let can_rejoin = knows_others && others_have_a_leader(cx) && !mutant!(AmnesiacTakesPart);
     if can_rejoin || matches!(cx.voter.disk_trust, OwnDiskTrust::Superseded(_)) {
         cx.queue_task(DiskTaskPurpose::Outdated, DiskTask::Create { name: REJOINING.into() });
     } else {
