@@ -194,6 +194,34 @@ fn new_disks_form_no_cluster_beside_a_survivor() {
     cluster.finish();
 }
 
+#[test]
+fn data_is_not_called_safe_while_the_majority_includes_an_older_copy() {
+    let mut cluster = Builder::default().start();
+    cluster.terminate(2);
+    let older = snapshot(&cluster, 2);
+    // The next elections need the promise of n3.
+    cluster.kill(0);
+    for _ in 0..2 {
+        cluster.kill(1);
+        [1, 2].into_iter().for_each(|i| cluster.launch(i));
+        cluster.wait_for("a master", 20, |cluster| {
+            cluster.try_status_of(1).ok().filter(|status| status.node("n3").in_step)
+        });
+        commit(&cluster, 1, b"newer");
+        cluster.kill(2);
+    }
+    cluster.kill(1);
+    put_back(&cluster, 2, &older);
+    [1, 2].into_iter().for_each(|i| cluster.launch(i));
+    cluster.wait_for("the status to name the copy", 20, |cluster| {
+        let shown = cluster.type_line("packmaster ctl status").stdout;
+        shown.find("data depends on missing nodes").and(shown.find("node_quarantined: n3"))
+    });
+    cluster.launch(0);
+    cluster.wait_healthy();
+    cluster.finish();
+}
+
 /// As after restoring a snapshot of a virtual machine. The node fetches only what the copy lacks.
 #[test]
 fn an_older_copy_of_a_directory_comes_back_by_itself() {

@@ -127,6 +127,8 @@ fn node_status(view: &ClusterView, member: &Member) -> NodeStatus {
     let maintenance = view.state.maintenance();
     let fit = check_eligible(view, member).and_then(|()| undrained(id, &member.name, maintenance));
     let latency = beat.report().commit_latency.as_ref().zip(view.heard.get(&id));
+    let quarantined = beat.quarantined.as_ref().map(|quarantine| quarantine.why.clone());
+    let quarantined = quarantined.or_else(|| forgotten_promise_text(view, id));
     NodeStatus {
         name: member.name.clone(),
         role: role_name(view, member),
@@ -162,8 +164,8 @@ fn node_status(view: &ClusterView, member: &Member) -> NodeStatus {
         in_step: view.in_step(id),
         written_seq: beat.written_seq,
         priority: member.priority,
-        quarantined: beat.quarantined.as_ref().map(|quarantine| quarantine.why.clone()),
-        suspect: beat.quarantined.as_ref().map(|quarantine| quarantine.why.clone()),
+        suspect: quarantined.clone(),
+        quarantined,
         failing: non_empty(&beat.failing),
         stopped: non_empty(&beat.stopped),
         fetched_bytes: beat.report().fetched_bytes,
@@ -185,6 +187,21 @@ fn node_status(view: &ClusterView, member: &Member) -> NodeStatus {
         can_use_archive: problems::archive_directory::can_use_directory(view, beat.report()),
         data_dir: beat.report().process.as_ref().and_then(|process| non_empty(&process.data_dir)),
     }
+}
+
+/// Says that another node remembers a later promise than this member's disk has. The member itself takes no part, but
+/// believes that claim only when a Raft leader has sent it the log.
+fn forgotten_promise_text(view: &ClusterView, id: NodeId) -> Option<String> {
+    let beat = view.fresh_beat(id).filter(|beat| !beat.takes_part && !beat.rejoins)?;
+    let claims =
+        view.fresh_beats().flat_map(|(_, other)| &other.views).filter(|claim| claim.node == id.0);
+    let promised = claims.map(|claim| claim.promised).max()?;
+    (view.raft_leader.is_none() && promised > beat.promised).then(|| {
+        format!(
+            "its disk is out of date: it has promised epoch {promised}, but remembers only {}",
+            beat.promised
+        )
+    })
 }
 
 fn scrub_status(scrub: &Scrubbing) -> ScrubStatus {
@@ -378,6 +395,9 @@ fn node_state_text(view: &ClusterView, id: NodeId) -> String {
             QuarantineCause::AwaitsEpoch => "recovering, counts from the next epoch on".to_owned(),
             _ => format!("quarantined: {}", quarantine.in_short()),
         };
+    }
+    if let Some(why) = forgotten_promise_text(view, id) {
+        return format!("quarantined: {why}");
     }
     if !beat.failing.is_empty() {
         return format!("failing: {}", beat.failing);
