@@ -409,6 +409,7 @@ mutants! {
     DozeLosesTicks: "a dozing node counts all of Raft's ticks", "design";
     DozesBesideWork: "a node stops dozing at the first request of a client", "design";
     DozesBesideSilentPeer: "a node stops dozing before a silent peer is overdue", "design";
+    NeededVoterLeaves: "a voter leaves only while a majority of the remaining ones runs", "design";
     OldVotersElect: "a started node judges by the others' voters, not by its own log, whether they need its vote",
         "design";
     OldMajorityAwaited: "a started node waits for a majority of the newest voters, not of those in its own log",

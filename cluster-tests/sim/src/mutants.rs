@@ -396,6 +396,7 @@ impl MutantTestSetup {
             M::BadBaseServed => Some(&script::BAD_BASE),
             M::LogNotAwaited => Some(&script::LOG_IS_LATE),
             M::LeavesUnknown => Some(&script::LAST_BUT_ONE_LEAVES),
+            M::NeededVoterLeaves => Some(&script::NEEDED_VOTER_LEAVES),
             M::CutIdsKept => Some(&CUT_ID),
             M::OldEpochReply => Some(&LATE_ACK),
             M::GoneStillReported => Some(&STOPPED),

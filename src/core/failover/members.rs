@@ -120,6 +120,9 @@ impl Controller {
     ) {
         let state = view.state;
         let id = member.id;
+        if is_vote_needed(view, id) && !mutant!(NeededVoterLeaves) {
+            return;
+        }
         if state.voters().contains(&id) {
             let successor =
                 if id == master { view.best_in_sync(master, |_| true) } else { Some(master) };
@@ -178,6 +181,18 @@ impl Controller {
         };
         self.propose_fence(view, fence, out);
     }
+}
+
+/// Whether too few voters would run without this one. Then its departure waits, also if it was forced: the new epoch
+/// could not open, and Raft could not even remove the absent members.
+fn is_vote_needed(view: &ControllerView<'_>, id: NodeId) -> bool {
+    let is_needed_among = |voters: Vec<NodeId>, may_shrink| {
+        let running_others =
+            voters.iter().filter(|other| **other != id && view.is_alive(**other)).count();
+        voters.contains(&id) && running_others < reports_needed(voters.len() - 1, may_shrink)
+    };
+    is_needed_among(view.state.raft_voters(), false)
+        || is_needed_among(view.state.voters(), view.state.may_shrink())
 }
 
 /// Whether damage keeps the master from sending what the node is missing. As a voter, the node would stop all commits.

@@ -96,6 +96,11 @@ fn what_only_a_minority_had_counts_for_nothing() {
 }
 
 #[test]
+fn a_forced_removal_waits_while_the_vote_is_needed() {
+    holds_in_a_few_seeds(&script::NEEDED_VOTER_LEAVES);
+}
+
+#[test]
 fn a_restart_forgets_no_doubt() {
     [script::OUTDATED_RESTARTS, script::BAD_BASE, script::LOG_IS_LATE, script::LAST_BUT_ONE_LEAVES]
         .iter()

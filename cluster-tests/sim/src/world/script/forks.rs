@@ -84,6 +84,8 @@ pub enum ScenarioSpecificStep {
     MembersChange,
     /// See `restarts`.
     ShrinkToOne,
+    /// See `needed_voter`.
+    RemoveNeededVoter,
     /// See `lacking`.
     LoseSecondCopy,
     /// See `lacking`.
@@ -317,6 +319,7 @@ impl World {
             ScenarioSpecificStep::PileUpQuestions => self.pile_up_questions(),
             ScenarioSpecificStep::PackWithoutSpace => self.ask_for_pack_without_space(),
             ScenarioSpecificStep::ShrinkToOne => self.shrink_to_one(),
+            ScenarioSpecificStep::RemoveNeededVoter => self.remove_needed_voter(),
         }
     }
 

@@ -132,7 +132,7 @@ impl World {
     }
 
     /// Removes a member, and waits until its process has exited.
-    fn remove_member(&mut self, node: usize, by: usize) {
+    pub(super) fn remove_member(&mut self, node: usize, by: usize) {
         let name = format!("n{}", node + 1);
         let remove = RemoveMember { node: name, force: true, ..RemoveMember::default() };
         self.ask(by, Verb::RemoveMember(remove));

@@ -276,6 +276,12 @@ pub(super) fn plan_set_member(
     if change == MemberChange::default() {
         return Err(format!("no change was specified for {name}: {MEMBER_SET_FLAGS_HINT}").into());
     }
+    if change.role.is_some() && cx.control.is_leaving(id) {
+        return Err(format!(
+            "{name} is leaving the cluster, and that cannot be undone: add it again afterwards"
+        )
+        .into());
+    }
     let changes = cx.control.changes_of(id, &change)?;
     if changes.is_empty() {
         let text = format!("nothing to change: {name} already has these values");
