@@ -8,3 +8,7 @@
 pub mod client;
 pub mod ctl;
 pub mod tools;
+
+/// How long a unit test waits for something that must happen. Only a failing test waits that long.
+#[cfg(test)]
+const TEST_WAIT_LIMIT: std::time::Duration = std::time::Duration::from_secs(120);

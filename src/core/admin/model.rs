@@ -120,15 +120,18 @@ pub struct StatusReport {
     pub steps: Vec<NextStep>,
     /// The versions of the connected proxies, sorted by name.
     pub proxy_versions: Vec<super::status::proxies::ProxyVersion>,
+    /// Whether a master serves, and its file has no object. Only in the master's own answer is that up to date.
+    pub database_empty: bool,
 }
 
 impl StatusReport {
     /// Completes a status from the JSON of which it was read.
     pub fn new(status: Status, json: &serde_json::Value) -> StatusReport {
         let proxy_versions = Vec::deserialize(&json["proxy_versions"]).unwrap_or_default();
+        let database_empty = json["database_empty"] == true;
         match (String::deserialize(&json["explanation"]), Vec::deserialize(&json["steps"])) {
             (Ok(explanation), Ok(steps)) => {
-                StatusReport { status, explanation, steps, proxy_versions }
+                StatusReport { status, explanation, steps, proxy_versions, database_empty }
             }
             _ => sentences::report_of_older_node(&status),
         }

@@ -86,7 +86,10 @@ pub fn report(view: &ClusterView) -> StatusReport {
     let explanation = summary::summary_line(view, &status, Place::BelowHeadline);
     let advice = advice::advice(view, &status);
     let steps = problems::add_problems_to_status(&mut status, view, &advice);
-    StatusReport { status, explanation, steps, proxy_versions: proxies::proxy_versions(view) }
+    let proxy_versions = proxies::proxy_versions(view);
+    let master_beat = view.serving_master().and_then(|master| view.fresh_beat(master));
+    let database_empty = master_beat.is_some_and(|beat| beat.blank);
+    StatusReport { status, explanation, steps, proxy_versions, database_empty }
 }
 
 fn promote_status(view: &ClusterView) -> Option<PromoteStatus> {

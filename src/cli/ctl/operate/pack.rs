@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use indicatif::ProgressBar;
 use packmaster_core::admin::model::sentences::{parse_pack_step_durations, without_pack_id};
-use packmaster_core::admin::model::{PackStatus, Status};
+use packmaster_core::admin::model::{PackStatus, Status, StatusReport, Verdict};
 use packmaster_core::admin::render;
 use packmaster_core::admin::render::{bytes, milliseconds};
 use packmaster_core::control::{AUTOMATIC, DecisionKind};
@@ -14,7 +14,7 @@ use packmaster_proto::admin::admin_request::Verb;
 use packmaster_server::errln;
 
 use super::promote::fetch_client_wait_ms;
-use crate::client::{Client, Failure, unknown_outcome};
+use crate::client::{Client, Failure, decode_status, unknown_outcome};
 use crate::ctl::{CtlOutput, POLL_INTERVAL, success_output};
 use crate::tools::bar_style;
 
@@ -42,10 +42,14 @@ pub(in crate::ctl) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Fai
     if args.cancel {
         return send_pack_request(client, PackVerb::Cancel);
     }
+    let report = fetch_report(client)?;
+    if is_database_empty(client, &report) {
+        return Ok(nothing_to_pack_output(&report.status));
+    }
     if !args.wait {
         return send_pack_request(client, PackVerb::Start);
     }
-    let before = client.status()?;
+    let before = report.status;
     let client = &client.with_slow_disk_timeout(&before);
     match &before.pack {
         Some(pack) => {
@@ -57,6 +61,38 @@ pub(in crate::ctl) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Fai
     let result = follow.wait_for_pack_end(client);
     follow.progress_bar.finish_and_clear();
     result
+}
+
+fn fetch_report(client: &Client) -> Result<StatusReport, Failure> {
+    let json = client.status_raw()?;
+    Ok(StatusReport::new(decode_status(&json)?, &json))
+}
+
+/// Only the master's own word counts, since another node may not yet have heard of the first commit.
+fn is_database_empty(client: &Client, report: &StatusReport) -> bool {
+    let is_proof = |StatusReport { status, database_empty, .. }: &StatusReport| {
+        *database_empty
+            && status.master.as_ref() == Some(&status.answered_by)
+            && status.verdict != Verdict::Unavailable
+            && status.pack.is_none()
+    };
+    let Some(master) = report.status.master_node().filter(|_| report.database_empty) else {
+        return false;
+    };
+    is_proof(report)
+        || fetch_report(&client.only(&master.addresses.peer)).is_ok_and(|own| is_proof(&own))
+}
+
+/// Has the fields of a started and of a finished pack, since scripts read them after every success.
+fn nothing_to_pack_output(status: &Status) -> CtlOutput {
+    let text = "there is nothing to pack: the database is empty".to_owned();
+    let file_bytes = master_file_bytes(status);
+    let json = serde_json::json!({
+        "outcome": "done", "message": text, "data": null, "generation": status.generation_number(),
+        "epoch": status.epoch, "file_bytes_before": file_bytes, "file_bytes": file_bytes, "clients_waited_ms": 0,
+        "how": "nothing to pack"
+    });
+    CtlOutput { text, json, exit_code: 0 }
 }
 
 fn send_pack_request(client: &Client, verb: PackVerb) -> Result<CtlOutput, Failure> {
@@ -249,6 +285,7 @@ mod tests {
         let file_bytes = 3072 / generation;
         let beat = Beat {
             open: true,
+            takes_part: true,
             promised: epoch,
             position: Some(position),
             file_bytes,
@@ -301,7 +338,7 @@ mod tests {
                 _ => panic!("not asked for by pack"),
             })
         });
-        let client = Client::new(vec![node.address.clone()], Duration::from_secs(30));
+        let client = Client::new(vec![node.address.clone()], crate::TEST_WAIT_LIMIT);
         (node, client)
     }
 
@@ -319,6 +356,36 @@ mod tests {
             "generation 2 is current (epoch 8): the file was 3.0 KiB and is 1.5 KiB; clients waited 12.0 ms for the \
              switch"
         );
+    }
+
+    fn empty() -> ClusterView {
+        let mut view = view(1, 7, 10);
+        view.heard.get_mut(&NodeId(1)).unwrap().beat.blank = true;
+        view
+    }
+
+    #[test]
+    fn an_empty_database_has_nothing_to_pack() {
+        for wait in [false, true] {
+            let (_node, client) = cluster(vec![empty()]);
+            let answer = run(&client, &Args { wait, cancel: false }).unwrap();
+            assert_eq!(answer.text, "there is nothing to pack: the database is empty");
+            assert_eq!(answer.exit_code, 0);
+            assert_eq!(answer.json["generation"], 1);
+        }
+    }
+
+    #[test]
+    fn the_master_decides_whether_the_database_is_empty() {
+        for (at_master, expected) in [(empty(), "nothing to pack"), (view(1, 7, 10), "started")] {
+            let (master, _) = cluster(vec![at_master]);
+            let mut at_slave = ClusterView { own: NodeId(2), ..empty() };
+            at_slave.state.members[0].peer = master.address.clone();
+            at_slave.state.members.push(Member { id: 2, name: "n2".into(), ..Default::default() });
+            let (_slave, client) = cluster(vec![at_slave]);
+            let answer = run(&client, &Args { wait: false, cancel: false }).unwrap();
+            assert!(answer.text.contains(expected), "{}", answer.text);
+        }
     }
 
     #[test]

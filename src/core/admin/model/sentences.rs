@@ -131,7 +131,13 @@ pub fn report_of_older_node(status: &Status) -> StatusReport {
     let proxies = status.proxies.connected.iter();
     let proxy_versions =
         proxies.map(|proxy| ProxyVersion { name: proxy.name.clone(), version: None }).collect();
-    StatusReport { status: status.clone(), explanation, steps: steps.collect(), proxy_versions }
+    StatusReport {
+        status: status.clone(),
+        explanation,
+        steps: steps.collect(),
+        proxy_versions,
+        database_empty: false,
+    }
 }
 
 #[cfg(test)]
