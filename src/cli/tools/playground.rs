@@ -39,6 +39,8 @@ const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(200);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 /// While the cluster is not open, a message repeats at this interval.
 const WAITING_MESSAGE_INTERVAL: Duration = Duration::from_secs(5);
+/// How long the welcome waits for a healthy cluster, once the cluster takes commits.
+const WAIT_FOR_ALL_NODES_MAX: Duration = Duration::from_secs(10);
 /// Nodes that have not stopped after this time are killed.
 const NODE_STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -134,6 +136,7 @@ fn run_playground_cluster(args: &Args) -> Result<()> {
         cluster_plan: &plan,
         stop_signals: &stop,
         status_line: StatusLine::new(args.output == PlaygroundOutputFormat::Human),
+        available_since: None,
         has_started_serving: false,
         last_waiting_message_time: Instant::now(),
         network_relays,
@@ -176,6 +179,7 @@ struct Supervisor<'a> {
     cluster_plan: &'a PlaygroundPlan,
     stop_signals: &'a StopSignalCount,
     status_line: StatusLine,
+    available_since: Option<Instant>,
     has_started_serving: bool,
     last_waiting_message_time: Instant,
     /// The relays for `--chaos`. The nodes need them until they have stopped.
@@ -280,7 +284,7 @@ impl Supervisor<'_> {
             }
             return Ok(());
         };
-        if !self.has_started_serving && status.verdict != Verdict::Unavailable {
+        if !self.has_started_serving && self.is_ready(&status) {
             self.has_started_serving = true;
             // The chaos clients create the root, so they must start before all other clients.
             self.start_chaos()?;
@@ -300,6 +304,17 @@ impl Supervisor<'_> {
             self.status_line.show_status(&status);
         }
         Ok(())
+    }
+
+    /// The commands that the welcome suggests need all nodes in sync. A cluster from `--data` may never get there.
+    fn is_ready(&mut self, status: &Status) -> bool {
+        if status.verdict == Verdict::Unavailable {
+            return false;
+        }
+        let available_since = self.available_since.get_or_insert_with(Instant::now);
+        status.verdict == Verdict::Healthy
+            || self.args.output == PlaygroundOutputFormat::Json
+            || available_since.elapsed() >= WAIT_FOR_ALL_NODES_MAX
     }
 
     fn report_if_start_is_slow(&mut self) {

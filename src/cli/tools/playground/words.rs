@@ -1,5 +1,9 @@
 //! The texts of the playground.
 
+use std::env;
+use std::ffi::OsStr;
+use std::path::Path;
+
 use packmaster_core::admin::model::Status;
 use packmaster_core::admin::render::shell::quoted;
 use serde_json::json;
@@ -64,7 +68,11 @@ fn getting_started_text(nodes: &[(&NodePlan, u32)], status: &Status, kept: bool)
     let (host, port) = nodes[0].0.client_address.split_once(':').expect("we made it");
     out.push_str(&format!(
         "
-From Python (pip install durus); every node serves every client:
+Install Durus. That needs Python's headers (on Debian: apt install python3-dev):
+
+  python3 -m venv venv && venv/bin/pip install Durus
+
+Then run this in venv/bin/python. Every node serves every client:
 
   from durus.client_storage import ClientStorage
   from durus.connection import Connection
@@ -73,16 +81,32 @@ From Python (pip install durus); every node serves every client:
   root[\"greeting\"] = \"hello\"
   connection.commit()
 
-Try next:
+Try next, in another terminal:
 
 "
     ));
+    if let Ok(program) = env::current_exe() {
+        out.extend(export_path_line(&program, &env::var_os("PATH").unwrap_or_default()));
+    }
     out.push_str(&suggested_commands_text(nodes, status));
     if !kept {
         out.push_str("\nThe data is deleted when the playground exits; --data DIR keeps it. ");
     }
     out.push_str("\nCtrl-C stops all nodes.\n");
     out
+}
+
+/// The command after which `packmaster` means this program, if it does not yet. That is so after `cargo run`.
+fn export_path_line(program: &Path, search_path: &OsStr) -> Option<String> {
+    let first = env::split_paths(search_path)
+        .map(|dir| dir.join("packmaster"))
+        .find(|candidate| candidate.is_file());
+    let is_found =
+        first.is_some_and(|first| first.canonicalize().is_ok_and(|real| real == program));
+    if is_found || !program.ends_with("packmaster") {
+        return None;
+    }
+    Some(format!("  export PATH={}:\"$PATH\"\n", quoted(&program.parent()?.to_string_lossy())))
 }
 
 /// The `--node` option that `ctl` needs to find these nodes, if any.
@@ -94,6 +118,7 @@ fn ctl_node_option(nodes: &[(&NodePlan, u32)]) -> String {
     if are_usual { String::new() } else { format!("--node {} ", peers.join(",")) }
 }
 
+/// Each command works alone, and after those before it. So the lost disk, which needs a repair, comes last.
 fn suggested_commands_text(nodes: &[(&NodePlan, u32)], status: &Status) -> String {
     let node = ctl_node_option(nodes);
     let mut tries = vec![
@@ -108,10 +133,10 @@ fn suggested_commands_text(nodes: &[(&NodePlan, u32)], status: &Status) -> Strin
     if let (Some((_, pid)), Some((plan, slave_pid))) = (master, slave) {
         let lose =
             format!("kill -9 {slave_pid}; rm -rf {}", quoted(&plan.data_dir.to_string_lossy()));
-        tries.insert(1, (lose, "lose a slave's disk; the status then shows what to run"));
+        tries.push((lose, "lose a slave's disk; the status then shows what to run"));
         let promote = format!("packmaster ctl {node}promote {}", plan.name);
-        tries.insert(1, (promote, "make another node the master"));
-        tries.insert(1, (format!("kill -9 {pid}"), "kill the master; another node takes over"));
+        tries.insert(2, (promote, "make another node the master"));
+        tries.insert(2, (format!("kill -9 {pid}"), "kill the master; another node takes over"));
     }
     let width = tries.iter().map(|(command, _)| command.len()).max().unwrap_or(0);
     tries.iter().map(|(command, what)| format!("  {command:width$}  # {what}\n")).collect()
@@ -129,8 +154,6 @@ pub fn status_change_key(status: &Status) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
-
     use packmaster_core::admin::status::status;
     use packmaster_core::admin::view::ClusterView;
 
@@ -160,6 +183,24 @@ mod tests {
             assert!(text.contains(part), "{part} is missing in\n{text}");
         }
         assert!(!text.contains("--node"), "ctl finds these by itself");
+    }
+
+    #[test]
+    fn the_path_is_set_unless_it_leads_to_this_program() {
+        let home = tempfile::tempdir().unwrap();
+        let [own, other] = ["my build", "other"].map(|name| {
+            let dir = home.path().canonicalize().unwrap().join(name);
+            std::fs::create_dir(&dir).unwrap();
+            std::fs::write(dir.join("packmaster"), "").unwrap();
+            dir
+        });
+        let line = |dirs: &[&Path]| {
+            export_path_line(&own.join("packmaster"), &env::join_paths(dirs).unwrap())
+        };
+        let export = format!("  export PATH='{}':\"$PATH\"\n", own.display());
+        assert_eq!(line(&[home.path()]).as_ref(), Some(&export));
+        assert_eq!(line(&[&other, &own]).as_ref(), Some(&export));
+        assert_eq!(line(&[home.path(), &own, &other]), None);
     }
 
     #[test]
