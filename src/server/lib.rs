@@ -23,3 +23,7 @@ pub mod sudo;
 pub mod system;
 pub mod telemetry;
 pub mod terminal;
+
+/// How long a unit test waits for something that must happen. Only a failing test waits that long.
+#[cfg(test)]
+const TEST_WAIT_LIMIT: std::time::Duration = std::time::Duration::from_secs(120);

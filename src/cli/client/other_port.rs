@@ -70,7 +70,7 @@ mod tests {
     fn other_ports_are_recognised() {
         // A limit against hangs: these ports answer or close at once.
         let recognise =
-            |node, address: &_| explain_wrong_port(node, address, Duration::from_secs(30));
+            |node, address: &_| explain_wrong_port(node, address, crate::TEST_WAIT_LIMIT);
         let durus = recognise("db1:2972", &port(b"V\0\0\0\x01", &[0, 0, 0, 1])).unwrap();
         assert!(durus.contains("for Durus clients") && durus.ends_with("db1:3972"), "{durus}");
         let http = recognise("db1:4972", &port(b"GET /", b"HTTP/1.1 200 OK")).unwrap();

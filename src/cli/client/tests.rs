@@ -2,14 +2,12 @@ use std::io::{self, Read, Write};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::*;
+use crate::TEST_WAIT_LIMIT;
 use crate::client::fake_node::{FakeNode, closed_port, stuck_port};
-
-/// A limit against hangs: no test waits for it to pass.
-const PATIENCE: Duration = Duration::from_secs(30);
 
 fn client(nodes: &[&str]) -> Client {
     let nodes = nodes.iter().map(|&node| node.to_owned()).collect();
-    Client { other_statuses_timeout: PATIENCE, ..Client::new(nodes, PATIENCE) }
+    Client { other_statuses_timeout: TEST_WAIT_LIMIT, ..Client::new(nodes, TEST_WAIT_LIMIT) }
 }
 
 fn pause() -> Verb {
@@ -31,7 +29,7 @@ fn a_node_that_accepts_but_does_not_answer_is_skipped() {
     let node = FakeNode::start(|request| Some(FakeNode::success_reply(request.id, "here")));
     let (stuck, also) = (stuck_port(), stuck_port());
     let nodes = vec![stuck.1, also.1, node.address.clone()];
-    let client = Client::new(nodes, PATIENCE);
+    let client = Client::new(nodes, TEST_WAIT_LIMIT);
     assert_eq!(client.change(pause()).unwrap().message, "here");
     let next_time = GreetingRace::new(&client, Instant::now()).ungreeted_nodes;
     assert_eq!(next_time[0], node.address, "the others are tried last");

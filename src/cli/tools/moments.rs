@@ -93,7 +93,6 @@ fn format_rfc3339(time_us: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
 
     use packmaster_proto::admin::{AdminReply, ClusterTime};
     use prost::Message;
@@ -112,7 +111,7 @@ mod tests {
                     ..FakeNode::success_reply(request.id, "")
                 })
             });
-            let client = Client::new(vec![node.address.clone()], Duration::from_secs(30));
+            let client = Client::new(vec![node.address.clone()], crate::TEST_WAIT_LIMIT);
             let since_us = parse_date_or_time_ago("2days").unwrap().to_cluster_time_us(&client);
             assert!(since_us.abs_diff(cluster_us - 2 * DAY_US) < DAY_US / 24);
             let date = parse_date_or_time_ago("2020-01-01").unwrap();

@@ -251,7 +251,7 @@ mod tests {
         sleep(NEXT_ADDRESS_DELAY).await;
         // This is the last poll, so no attempt can begin later.
         assert!(connecting.as_mut().poll(&mut context).is_pending());
-        let accepted = timeout(Duration::from_secs(30), there.accept()).await;
+        let accepted = timeout(crate::TEST_WAIT_LIMIT, there.accept()).await;
         accepted.expect("the second address is tried").unwrap();
     }
 

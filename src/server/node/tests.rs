@@ -24,6 +24,7 @@ use super::peers::address_book;
 use super::peers::hello::OwnIdentity;
 use super::peers::tokens::AddressValidationTokens;
 use super::server::{CoreInputChannel, NodeExitOutcome, NodeResources, runtime, serve};
+use crate::TEST_WAIT_LIMIT;
 use crate::config::{ByteSize, Config, RawConfig, RawLimits, RawMember};
 use crate::disk::posix::PosixDisk;
 use crate::net::admission::IpAllowlistFilter;
@@ -34,7 +35,6 @@ use crate::runtime::threads::RaftStore;
 use crate::security::TransportSecurity;
 use crate::telemetry::testing::Lines;
 
-const SOON: Duration = Duration::from_secs(10);
 /// Marks a list of members that the substitute for the core takes over.
 const BY_THE_TEST: u64 = u64::MAX;
 
@@ -201,7 +201,7 @@ impl Node {
     fn wait_for(&self, wanted: &Event) {
         let mut others = Vec::new();
         loop {
-            match self.events.recv_timeout(SOON) {
+            match self.events.recv_timeout(TEST_WAIT_LIMIT) {
                 Ok(event) if event == *wanted => return,
                 Ok(event) => others.push(event),
                 Err(error) => panic!("no {wanted:?}: {error}; only {others:?}"),
@@ -236,11 +236,11 @@ impl Drop for Node {
 }
 
 fn connect(address: &str) -> TcpStream {
-    let until = Instant::now() + SOON;
+    let until = Instant::now() + TEST_WAIT_LIMIT;
     loop {
         match TcpStream::connect(address) {
             Ok(stream) => {
-                stream.set_read_timeout(Some(SOON)).unwrap();
+                stream.set_read_timeout(Some(TEST_WAIT_LIMIT)).unwrap();
                 return stream;
             }
             Err(error) => assert!(Instant::now() < until, "{error}"),
@@ -541,7 +541,7 @@ fn the_first_report_of_a_killed_peer_is_its_refusal() {
         // A link that loses a very young connection pauses before it connects again.
         std::thread::sleep(Duration::from_millis(50));
         peer.kill();
-        let mut events = std::iter::from_fn(|| one.events.recv_timeout(SOON).ok());
+        let mut events = std::iter::from_fn(|| one.events.recv_timeout(TEST_WAIT_LIMIT).ok());
         let first = events.find(|event| matches!(event, Event::Down { .. }));
         assert_eq!(first, Some(Event::Down { peer: NodeId(2), refused: true }));
     }
@@ -574,7 +574,7 @@ fn a_peer_that_does_not_read_gets_a_new_connection_and_an_empty_queue() {
     peer.kill();
     one.wait_for(&Event::Down { peer: NodeId(2), refused: true });
     let two = Node::start(&configs, 2);
-    let until = Instant::now() + SOON;
+    let until = Instant::now() + TEST_WAIT_LIMIT;
     let first = loop {
         // The lane for appends may open after the control lane. It drops messages until then, and the core is told
         // again.

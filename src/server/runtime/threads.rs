@@ -441,7 +441,7 @@ mod tests {
         assert_eq!(collect(&mut inputs, 1), [(100, false)]);
         worker.give(vec![(101, DiskTask::Create { name: "fine".into() })]);
         assert_eq!(collect(&mut inputs, 1), [(101, false)]);
-        assert_eq!(worker.finish(Duration::from_secs(5)), Some(false));
+        assert_eq!(worker.finish(crate::TEST_WAIT_LIMIT), Some(false));
         assert!(!posix.exists("fine").unwrap());
     }
 
@@ -514,7 +514,7 @@ mod tests {
         let bad = RaftRecord { entries: vec![Default::default()], ..Default::default() };
         worker.give(RaftWork::Append(1, RaftRecord::default()));
         worker.give(RaftWork::Append(2, bad));
-        assert_eq!(worker.finish(Duration::from_secs(5)), Some(false));
+        assert_eq!(worker.finish(crate::TEST_WAIT_LIMIT), Some(false));
         assert_eq!(collect(&mut inputs, 2), [(1, true), (2, false)]);
         assert_eq!(written.iter().collect::<Vec<_>>(), [0, 1]);
     }

@@ -109,7 +109,7 @@ mod tests {
 
     fn codes(view: ClusterView) -> [u8; 4] {
         let node = FakeNode::start(move |request| Some(status_reply(request.id, &view)));
-        let client = Client::new(vec![node.address.clone()], Duration::from_secs(30));
+        let client = Client::new(vec![node.address.clone()], crate::TEST_WAIT_LIMIT);
         [ProbeKind::Health, ProbeKind::Ready, ProbeKind::Master, ProbeKind::Slave]
             .map(|question| run(&client, &Args { question }).unwrap().exit_code)
     }

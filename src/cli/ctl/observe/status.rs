@@ -173,7 +173,7 @@ mod tests {
     fn client() -> (FakeNode, Client) {
         let node =
             FakeNode::start(|request| Some(status_reply(request.id, &ClusterView::default())));
-        let client = Client::new(vec![node.address.clone()], Duration::from_secs(5));
+        let client = Client::new(vec![node.address.clone()], crate::TEST_WAIT_LIMIT);
         (node, client)
     }
 

@@ -109,7 +109,6 @@ fn settings_table(listing: &ConfigListing, width: u16) -> Table {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
 
     use packmaster_core::admin::data_reply;
     use packmaster_core::admin::listings::config::show;
@@ -139,7 +138,7 @@ mod tests {
                 _ => panic!("not asked for by config"),
             })
         });
-        let client = Client::new(vec![node.address.clone()], Duration::from_secs(5));
+        let client = Client::new(vec![node.address.clone()], crate::TEST_WAIT_LIMIT);
         let shown = run(&client, &Verb::Show).unwrap();
         assert!(shown.text.contains("pack.min_distance"), "{}", shown.text);
         assert_eq!(shown.json["settings"][0]["name"], "pack.garbage_share");

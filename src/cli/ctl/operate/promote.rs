@@ -198,7 +198,7 @@ mod tests {
                 _ => panic!("not asked for by promote"),
             })
         });
-        let client = Client::new(vec![node.address.clone()], Duration::from_secs(30));
+        let client = Client::new(vec![node.address.clone()], crate::TEST_WAIT_LIMIT);
         (node, client)
     }
 
@@ -262,7 +262,7 @@ mod tests {
 
     #[test]
     fn a_cancelled_promote_is_a_failure_with_the_reason() {
-        let failure = catching_up(false, Duration::from_secs(30)).unwrap_err();
+        let failure = catching_up(false, crate::TEST_WAIT_LIMIT).unwrap_err();
         assert_eq!(failure.code(), 1);
         assert!(
             failure.to_string().starts_with("the promote was cancelled: n2 can't."),

@@ -193,7 +193,6 @@ fn render(check: &UpgradeCheckReport, status: &Status) -> String {
 #[cfg(test)]
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
-    use std::time::Duration;
 
     use packmaster_core::admin::model::SupportedVersions;
     use packmaster_core::admin::status::status;
@@ -258,7 +257,7 @@ mod tests {
             let json = serde_json::to_vec(&status).unwrap().into();
             Some(AdminReply { json, ..FakeNode::success_reply(request.id, "") })
         });
-        let client = Client::new(vec![node.address.clone()], Duration::from_secs(60));
+        let client = Client::new(vec![node.address.clone()], crate::TEST_WAIT_LIMIT);
         let answer = run(&client, &Verb::Check).unwrap();
         assert_eq!(answer.exit_code, 0, "{}", answer.text);
     }

@@ -256,7 +256,7 @@ mod tests {
     }
 
     fn verify(node: &FakeNode, name: Option<&str>) -> Result<CtlOutput, Failure> {
-        let client = Client::new(vec![node.address.clone()], Duration::from_secs(30));
+        let client = Client::new(vec![node.address.clone()], crate::TEST_WAIT_LIMIT);
         run(&client, &Args { target: name.map(str::to_owned), wait: true })
     }
 

@@ -426,7 +426,12 @@ mod tests {
         let lock = packmaster_server::disk::posix::PosixDisk::new(home.path()).lock().unwrap();
         assert!(node.is_data_directory_locked());
         drop(lock);
-        assert!(!node.is_data_directory_locked());
+        // A process that another test is starting shares the lock until it runs its own program.
+        let began = Instant::now();
+        while node.is_data_directory_locked() {
+            assert!(began.elapsed() < crate::TEST_WAIT_LIMIT, "the lock stays");
+            std::thread::sleep(Duration::from_millis(5));
+        }
     }
 
     #[test]

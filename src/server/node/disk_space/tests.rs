@@ -71,7 +71,7 @@ fn the_start_waits_for_the_recorded_space() {
     let waiting =
         std::thread::spawn(move || retry_while_disk_full(&config, &log, || Ok::<_, Fails>(())));
     let needed = format!("{} bytes are needed", (1u64 << 60) + disk_space::START_BYTES);
-    let deadline = Instant::now() + Duration::from_secs(60);
+    let deadline = Instant::now() + crate::TEST_WAIT_LIMIT;
     while !lines.text().contains(&needed) {
         assert!(!waiting.is_finished() && Instant::now() < deadline, "{}", lines.text());
         std::thread::sleep(Duration::from_millis(5));

@@ -95,7 +95,7 @@ mod tests {
                 ..FakeNode::success_reply(request.id, &why)
             })
         });
-        let client = Client::new(vec![node.address.clone()], Duration::from_secs(60));
+        let client = Client::new(vec![node.address.clone()], crate::TEST_WAIT_LIMIT);
         match request(&client, Request::RemoveMember(RemoveMember::default()), true) {
             Ok(_) => true,
             Err(Failure::Refused(_)) => false,

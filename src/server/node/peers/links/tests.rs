@@ -1,5 +1,3 @@
-use std::time::Duration;
-
 use packmaster_core::durus;
 use packmaster_proto::control::Beat;
 use packmaster_proto::control::peer_message::Kind;
@@ -8,12 +6,12 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
 use super::*;
+use crate::TEST_WAIT_LIMIT;
 use crate::config;
 use crate::net::frame::FrameReader;
 use crate::node::clients::limits::LimitHitCounters;
 use crate::security::MaybeTlsStream;
 
-const SOON: Duration = Duration::from_secs(10);
 const SMALL: usize = 4 << 10;
 
 /// A connection that accepts little data at once, and its other end.
@@ -65,7 +63,7 @@ async fn an_idle_link_sends_pulses_without_the_core() {
     let mut frames = FrameReader::new(&mut other_end);
     let frame = tokio::select! {
         _ = write_queued(&mut queued, &gate, &line) => panic!("the link has ended"),
-        frame = timeout(SOON, frames.next(1 << 20)) => frame.unwrap().unwrap().unwrap(),
+        frame = timeout(TEST_WAIT_LIMIT, frames.next(1 << 20)) => frame.unwrap().unwrap().unwrap(),
     };
     let message: PeerMessage = frame::decode("message", frame).unwrap();
     assert!(matches!(
@@ -103,7 +101,7 @@ async fn a_partly_sent_message_is_completed_whatever_its_era() {
             heard.push(beat.failing.len());
         }
     };
-    let both = timeout(SOON, async { tokio::join!(end, hears) });
+    let both = timeout(TEST_WAIT_LIMIT, async { tokio::join!(end, hears) });
     assert!(matches!(both.await.unwrap().0, LinkEnd::Finished));
     assert_eq!(heard, [DIRECT_WRITE_BYTES_MAX - 1000, "next".len()]);
 }

@@ -8,14 +8,13 @@ use rustls::ClientConnection;
 use tokio::net::TcpListener;
 
 use super::*;
+use crate::TEST_WAIT_LIMIT;
 use crate::net::frame::HELLO_BYTES_MAX;
 use crate::runtime::reactor::InputSender;
 use crate::security::{
     Authority, DAY, LoadedTlsCredentials, PemFilePaths, ReloadableTlsCredentials, Role,
     TransportSecurity,
 };
-
-const SOON: Duration = Duration::from_secs(10);
 
 fn keys() -> Arc<ReloadableTlsCredentials> {
     let home = tempfile::tempdir().unwrap();
@@ -107,8 +106,8 @@ async fn messages_that_came_with_the_end_of_the_handshake_are_heard() {
     let mut receive = |wanted: usize| {
         let (mut inputs, began) = (Vec::new(), Instant::now());
         while heard(&inputs).len() < wanted {
-            assert!(began.elapsed() < SOON, "only heard {:?}", heard(&inputs));
-            assert!(reactor.poll_inputs(SOON, &mut inputs));
+            assert!(began.elapsed() < TEST_WAIT_LIMIT, "only heard {:?}", heard(&inputs));
+            assert!(reactor.poll_inputs(TEST_WAIT_LIMIT, &mut inputs));
         }
         heard(&inputs)
     };
@@ -141,7 +140,7 @@ async fn messages_that_came_with_the_end_of_the_handshake_are_heard() {
     // A record that nobody with the key has written ends the connection.
     stream.write_all(b"\x17\x03\x03\x00\x20 these bytes are not encrypted..").unwrap();
     let ended = loop {
-        reactor.poll_inputs(SOON, &mut Vec::new());
+        reactor.poll_inputs(TEST_WAIT_LIMIT, &mut Vec::new());
         if let Ok(ended) = end_said.try_recv() {
             break ended;
         }
