@@ -9,6 +9,7 @@
 
 pub mod bigfile;
 pub mod binary;
+pub mod child;
 pub mod client;
 pub mod clock;
 pub mod cluster;
@@ -27,6 +28,7 @@ pub mod python;
 pub mod status;
 pub mod stock;
 pub mod usage;
+pub mod wait;
 
 #[cfg(doc)]
 #[doc = include_str!("../released.txt")]
