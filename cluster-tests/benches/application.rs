@@ -66,7 +66,11 @@ pub fn run(options: &Options) {
     }
     let ports = Ports::reserve();
     let stock = stock::Server::start(&served, ports.port(0));
-    let servers = Servers { file: &file, stock, cluster: Builder::default().import(&made).start() };
+    let servers = Servers {
+        file: &file,
+        stock,
+        cluster: Builder::default().shipped_timing().import(&made).start(),
+    };
     let mut rows = Vec::new();
     for workload in PARTS.iter().filter(|part| options.wants(part)) {
         rows.extend(compare(&servers, workload, rounds));

@@ -24,7 +24,7 @@ pub fn run(options: &Options) {
     let dir = tempfile::tempdir_in(stock::target_dir()).expect("create a directory");
     let (plain, copy) = (dir.path().join("plain.durus"), dir.path().join("copy.durus"));
     bigfile::write(&plain, OBJECTS_PER_MB * mb, TEXT).expect("write a file");
-    let cluster = Builder::default().nodes(1).import(&plain).start();
+    let cluster = Builder::default().shipped_timing().nodes(1).import(&plain).start();
     let node = &cluster.nodes[0];
     Client::connect(node.durus).and_then(|mut client| client.load(0)).expect("load the root");
     fs::remove_file(&plain).expect("remove the imported file");

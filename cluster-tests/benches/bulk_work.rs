@@ -35,7 +35,7 @@ pub fn run(options: &Options) {
     let dir = tempfile::tempdir_in(stock::target_dir()).expect("create a directory");
     let file = dir.path().join("plain.durus");
     bigfile::write(&file, backup::OBJECTS_PER_MB * mb, TEXT).expect("write a file");
-    let single = |which: usize| Builder::default().nodes(1).binary(&builds[which]);
+    let single = |which: usize| Builder::default().shipped_timing().nodes(1).binary(&builds[which]);
     print_head();
 
     let clusters = [0, 1].map(|which| single(which).import(&file).start());

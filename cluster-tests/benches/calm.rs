@@ -47,8 +47,10 @@ pub fn run(options: &Options) {
 }
 
 fn idle(options: &Options) {
-    let (seconds, cluster) =
-        (options.seconds(SHORT_S), Builder::default().set("log.format=json").start());
+    let (seconds, cluster) = (
+        options.seconds(SHORT_S),
+        Builder::default().shipped_timing().set("log.format=json").start(),
+    );
     let used = || Vec::from_iter(cluster.nodes.iter().map(processor_seconds));
     let before = used();
     sleep(Duration::from_secs_f64(seconds));
@@ -75,7 +77,8 @@ fn processor_seconds(node: &Node) -> f64 {
 fn line(options: &Options) {
     let (seconds, net) = (options.seconds(SHORT_S), Net::make(4, 1).expect("make a network"));
     let outside = net.command(net.outside());
-    let mut cluster = Builder::default().network(net).set("log.format=json").start();
+    let mut cluster =
+        Builder::default().shipped_timing().network(net).set("log.format=json").start();
     cluster.net().worsen(10, (50, 50));
     let addresses = Vec::from_iter(cluster.nodes.iter().map(|node| node.durus.to_string()));
     let mut driver = Command::new(&outside[0]);
@@ -109,7 +112,7 @@ fn busy(options: &Options) {
     let dir = tempfile::tempdir_in(stock::target_dir()).expect("create a directory");
     let path = dir.path().join("made.durus");
     let made = bigfile::write(&path, objects, TEXT).expect("write the file");
-    let cluster = Builder::default().import(&path).set("log.format=json").start();
+    let cluster = Builder::default().shipped_timing().import(&path).set("log.format=json").start();
     let target = dir.path().join("compiled");
     let compiler = Beside::start(move || compile(target.clone()));
     let end = monotonic() + seconds;

@@ -64,9 +64,14 @@ pub fn run(options: &Options) {
     let plan = Plan {
         seconds: options.seconds(SECONDS),
         runs: options.rounds(RUNS),
-        clusters: [Cluster::start()]
+        clusters: [Builder::default().shipped_timing().start()]
             .into_iter()
-            .chain(options.old.first().map(|old| Builder::default().binary(old).start()))
+            .chain(
+                options
+                    .old
+                    .first()
+                    .map(|old| Builder::default().shipped_timing().binary(old).start()),
+            )
             .collect(),
     };
     let mut rows = beside_ceilings(options, &plan, dir.path());

@@ -41,7 +41,8 @@ const ROWS: [&str; 7] = [
 
 pub fn run(options: &Options) {
     let (objects, runs) = (options.objects.unwrap_or(OBJECTS), options.rounds(RUNS));
-    let mut cluster = Builder::default().nodes(1).import(&large::file(objects).0).prepare();
+    let mut cluster =
+        Builder::default().shipped_timing().nodes(1).import(&large::file(objects).0).prepare();
     cluster.launch(0);
     large::wait_healthy(&cluster);
     let medians = large::compare(options, ROWS, runs, |program, run| {

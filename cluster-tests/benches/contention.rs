@@ -14,7 +14,7 @@ use std::net::SocketAddr;
 use std::process::Command;
 use std::time::Duration;
 
-use cluster_tests::cluster::{Builder, Cluster};
+use cluster_tests::cluster::Builder;
 use cluster_tests::journal::median;
 use cluster_tests::ports::Ports;
 use cluster_tests::proxy::Proxy;
@@ -69,10 +69,10 @@ fn beside_slow_workers(options: &Options) -> Vec<Value> {
         let mut measure = |name: &str, address| {
             rows.push(measure_bystanders(&format!("{prefix}{name}"), address, options))
         };
-        let single = Builder::default().nodes(1).binary(build).start();
+        let single = Builder::default().shipped_timing().nodes(1).binary(build).start();
         measure("one node", single.nodes[0].durus);
         single.finish();
-        let cluster = Builder::default().binary(build).steady().start();
+        let cluster = Builder::default().binary(build).start();
         measure("slave", cluster.nodes[(cluster.master() + 1) % 3].durus);
         let nodes = Vec::from_iter(cluster.nodes.iter().map(|node| node.peer));
         let proxy = Proxy::launch_with_nodes(&cluster, Command::new(build), &nodes, &[]);
@@ -135,7 +135,7 @@ fn with_small_caches(options: &Options) -> Vec<Value> {
 fn at_all_nodes(options: &Options) -> Vec<Value> {
     let (seconds, runs) = (options.seconds(SECONDS), options.rounds(RUNS));
     let dir = tempfile::tempdir_in(stock::target_dir()).expect("create a directory");
-    let cluster = Cluster::start();
+    let cluster = Builder::default().shipped_timing().start();
     let ports: Vec<_> = cluster.nodes.iter().map(|node| node.durus.port().to_string()).collect();
     let reserved = Ports::reserve();
     let server = stock::Server::start(&dir.path().join("stock.durus"), reserved.port(0));

@@ -9,7 +9,7 @@
 use std::fs;
 use std::process::{Child, Command, Stdio};
 
-use cluster_tests::cluster::Cluster;
+use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::usage::Usage;
 use serde_json::{Value, json};
 
@@ -29,7 +29,7 @@ const COUNTED: [&[&str]; 3] = [
 
 pub fn run(options: &Options) {
     let seconds = options.seconds(SECONDS);
-    let cluster = Cluster::start();
+    let cluster = Builder::default().shipped_timing().start();
     let rows = ["commit", "load"].map(|workload| measure(&cluster, workload, seconds));
     cluster.finish();
     println!("{}", json!({ "benchmark": "cost", "rows": rows }));

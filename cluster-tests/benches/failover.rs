@@ -142,7 +142,7 @@ fn rounds_of(builds: &[(&str, PathBuf)], case: &Case, rounds: usize) -> Vec<Vec<
 }
 
 fn start(binary: &Path) -> Cluster {
-    let cluster = Builder::default().binary(binary).set("log.format=json").start();
+    let cluster = Builder::default().shipped_timing().binary(binary).set("log.format=json").start();
     make_root(&cluster);
     cluster
 }

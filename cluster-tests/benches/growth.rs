@@ -40,7 +40,7 @@ pub fn run(options: &Options) {
         let (path, made) = large::file(objects);
         let hash_s = hash_seconds(made.bytes);
         println!("SHA-1 of as many bytes takes {hash_s:.2} s");
-        let mut cluster = Builder::default().nodes(1).import(&path).prepare();
+        let mut cluster = Builder::default().shipped_timing().nodes(1).import(&path).prepare();
         cluster.launch(0);
         large::wait_healthy(&cluster);
         cluster.terminate(0);
@@ -62,7 +62,7 @@ fn measure(cluster: &mut Cluster, program: &Path, made: &Path) -> [f64; ROWS.len
     let packed = cluster.dir().join("packed");
     let (pack_s, peak) = large::pack(program, made, &packed);
     let write_s = large::write_as_much(&packed);
-    let mut new = Builder::default().nodes(1).import(made).prepare();
+    let mut new = Builder::default().shipped_timing().nodes(1).import(made).prepare();
     let [_, import_s, _] = start(&mut new, program);
     new.finish();
     [open_s, start_s, memory, pack_s, peak, write_s, import_s, copy_seconds(made, &packed)]

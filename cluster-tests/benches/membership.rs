@@ -35,7 +35,7 @@ pub fn run(options: &Options) {
     let path = dir.path().join("made.durus");
     let made = bigfile::write(&path, objects, TEXT).expect("write the file");
     println!("{} objects, {} MiB", made.objects, made.bytes >> 20);
-    let mut cluster = Builder::default().prefer(0).import(&path).start();
+    let mut cluster = Builder::default().shipped_timing().prefer(0).import(&path).start();
     cluster.nodes[THIRD].forget_import();
     let mut figures: BTreeMap<&str, Vec<f64>> = BTreeMap::new();
     let mut note = |what, value| figures.entry(what).or_default().push(value);

@@ -81,7 +81,7 @@ fn wait_archived(cluster: &Cluster) {
 }
 
 fn start_with(file: &Path) -> Cluster {
-    let mut cluster = Builder::default().import(file).prepare();
+    let mut cluster = Builder::default().shipped_timing().import(file).prepare();
     (0..cluster.nodes.len()).for_each(|node| cluster.launch(node));
     large::wait_healthy(&cluster);
     cluster
@@ -99,7 +99,8 @@ fn row_with_worst(what: &str, target: &str, a: &[f64], b: &[f64]) -> Value {
 // ---- the rate of commits ----
 
 fn commits(options: &Options) -> Vec<Value> {
-    let clusters = [Cluster::start(), Cluster::start()];
+    let clusters =
+        [Builder::default().shipped_timing().start(), Builder::default().shipped_timing().start()];
     begin_archive(&clusters[1]);
     let rows = [16, 1].map(|clients| {
         let what = format!("commits/s of {clients}: without, with archive");

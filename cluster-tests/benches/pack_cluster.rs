@@ -59,7 +59,7 @@ pub fn run(options: &Options) {
     let (objects, runs) = (options.objects.unwrap_or(OBJECTS), options.rounds(RUNS));
     let (path, made) = large::file(objects);
     let medians = large::compare(options, ROWS, runs, |program, _| {
-        let mut cluster = Builder::default().import(&path).prepare();
+        let mut cluster = Builder::default().shipped_timing().import(&path).prepare();
         (0..cluster.nodes.len()).for_each(|i| cluster.launch_by(i, Command::new(program)));
         large::wait_healthy(&cluster);
         let (figures, build_s) = under_load(&cluster, &made.live, options.seconds(BEFORE_S));

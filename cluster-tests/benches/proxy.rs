@@ -12,7 +12,7 @@ use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
 use cluster_tests::client::{Busy, Client, Committed, record};
-use cluster_tests::cluster::Cluster;
+use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::journal::median;
 use cluster_tests::proxy::Proxy;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -36,7 +36,7 @@ pub fn run(options: &Options) {
         ("clients", clients),
     ] {
         if options.wants(name) {
-            let mut cluster = Cluster::start();
+            let mut cluster = Builder::default().shipped_timing().start();
             let root = Client::connect(cluster.nodes[0].durus)
                 .and_then(|mut it| it.commit(&[(0, record(0, b"root", &[]))]));
             assert_eq!(root.expect("create the root"), Committed::Yes);

@@ -8,8 +8,10 @@ use crate::support::driver::{REQUESTS, drive_master};
 use crate::support::turns::{paired, print_head};
 
 pub fn run(options: &Options) {
-    let clusters =
-        [Builder::default().set("limits.recording_bytes_max=0").start(), Cluster::start()];
+    let clusters = [
+        Builder::default().shipped_timing().set("limits.recording_bytes_max=0").start(),
+        Builder::default().shipped_timing().start(),
+    ];
     print_head();
     let workloads = [
         ("commit", 16, 25, ">= 0.98"),

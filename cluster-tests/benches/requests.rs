@@ -66,7 +66,7 @@ impl Servers {
 
     fn add_build(&mut self, build: &Path, is_new: bool) {
         let prefix = if is_new { "" } else { "old: " };
-        let cluster = Builder::default().binary(build).delay(self.one_way).start();
+        let cluster = Builder::default().shipped_timing().binary(build).delay(self.one_way).start();
         let master = cluster.master();
         drive(&cluster.nodes[master].durus.to_string(), "read", 1, 0.01);
         self.add(&format!("{prefix}master"), cluster.nodes[master].durus);

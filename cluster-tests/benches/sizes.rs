@@ -60,7 +60,7 @@ pub fn run(options: &Options) {
         shape.objects >= 1000 && (1..=100).contains(&shape.live_percent),
         "--objects must be at least 1000, and --live-percent from 1 to 100"
     );
-    let cluster = Builder::default().prefer(0).prepare();
+    let cluster = Builder::default().shipped_timing().prefer(0).prepare();
     let (free, needed) = (free_bytes(&cluster), shape.disk_bytes(3) + FREE_BYTES_MIN);
     assert!(free > needed, "this takes {} GB of free disk, and not {}", gb(needed), gb(free));
     let first_bytes = give_file(&cluster, shape);

@@ -32,7 +32,10 @@ const STORM_THREADS: usize = 8;
 const HANDSHAKE_EVERY: Duration = Duration::from_millis(1);
 
 pub fn run(options: &Options) {
-    let mut clusters = [Cluster::start(), Builder::default().tls().start()];
+    let mut clusters = [
+        Builder::default().shipped_timing().start(),
+        Builder::default().shipped_timing().tls().start(),
+    ];
     clusters.iter().for_each(pause::make_root);
     print_head();
     let mut rows = Vec::new();

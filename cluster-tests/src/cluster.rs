@@ -188,14 +188,9 @@ pub fn command_on(host: &[String], program: &Path) -> Command {
 }
 
 impl Cluster {
-    /// Starts three nodes with default settings, and waits until they are in step with an open master.
+    /// Starts three nodes with steady timing, and waits until they are in step with an open master.
     pub fn start() -> Cluster {
         Builder::default().start()
-    }
-
-    /// Like `start`, but a busy machine causes no election (see `Builder::steady`).
-    pub fn steady() -> Cluster {
-        Builder::default().steady().start()
     }
 
     /// A directory for files of the test itself.

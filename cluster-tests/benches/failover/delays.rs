@@ -127,6 +127,7 @@ fn start_clients(outside: &[String], directory: &Path, arguments: &[&str]) -> Wo
 
 fn pause(delays: Delays, failure: Failure, with_leader: bool) -> Pause {
     let mut cluster: Cluster = Builder::default()
+        .shipped_timing()
         .binary(&packmaster())
         .network(network())
         .slow_disks()

@@ -2,7 +2,8 @@
 
 use super::*;
 
-/// Describes the cluster that a test needs.
+/// Describes the cluster that a test needs. By default it is steady: its nodes wait `STEADY_SILENCE` for a silent
+/// master, so that a busy machine causes no election.
 pub struct Builder {
     nodes: usize,
     /// Further nodes, which are not members at first.
@@ -24,6 +25,7 @@ pub struct Builder {
     tls: bool,
     witness: bool,
     join: bool,
+    is_steady: bool,
 }
 
 impl Default for Builder {
@@ -45,6 +47,7 @@ impl Default for Builder {
             tls: false,
             witness: false,
             join: false,
+            is_steady: true,
             host: Ipv4Addr::LOCALHOST.into(),
         }
     }
@@ -73,10 +76,11 @@ impl Builder {
         self
     }
 
-    /// Lets the nodes wait `STEADY_SILENCE` for a silent master, so that a busy machine causes no election. Only for
-    /// tests whose subject is not failure detection.
-    pub fn steady(self) -> Self {
-        self.set(&format!("timing.silence_ms={}", STEADY_SILENCE.as_millis()))
+    /// Leaves the timing as users get it, with which a busy machine can cause an election. This is for tests of
+    /// failover, of failure detection and of needless elections, and for storms and benches.
+    pub fn shipped_timing(mut self) -> Self {
+        self.is_steady = false;
+        self
     }
 
     /// Gives the node with this index the highest priority.
@@ -248,7 +252,11 @@ impl Builder {
             fs::write(&node.config, text).expect("write a node's configuration");
         }
         let lines = self.lines.then(|| Lines::open(&ways, self.delay));
-        let (settings, net, dir) = (self.settings, self.net, Some(dir));
+        let (mut settings, net, dir) = (self.settings, self.net, Some(dir));
+        if self.is_steady {
+            // It comes first, so that a setting of the test overrides it.
+            settings.insert(0, format!("timing.silence_ms={}", STEADY_SILENCE.as_millis()));
+        }
         let binary = self.binary;
         let mut cluster =
             Cluster { nodes, settings, binary, dir, net, lines, certificate: None, ports };

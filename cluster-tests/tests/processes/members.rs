@@ -108,7 +108,7 @@ fn a_new_disk_takes_the_place_of_a_lost_one() {
 #[test]
 #[ignore = "the long run"]
 fn long_run_the_command_for_a_new_disk_waits_until_the_others_are_in_step() {
-    let mut cluster = Builder::default().nodes(5).start();
+    let mut cluster = Builder::default().shipped_timing().nodes(5).start();
     let master = cluster.master();
     let (lost, late) = ((master + 1) % 5, (master + 2) % 5);
     cluster.kill(lost);
@@ -162,7 +162,7 @@ fn the_command_for_a_new_disk_waits_for_its_first_heartbeat() {
 /// Two of three nodes lose their disks, and start before the third one.
 #[test]
 fn new_disks_form_no_cluster_beside_a_survivor() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Builder::default().shipped_timing().start();
     commit(&cluster, 0, b"kept");
     cluster.wait_level();
     for i in 0..3 {
@@ -196,7 +196,7 @@ fn new_disks_form_no_cluster_beside_a_survivor() {
 
 #[test]
 fn data_is_not_called_safe_while_the_majority_includes_an_older_copy() {
-    let mut cluster = Builder::default().start();
+    let mut cluster = Cluster::start();
     cluster.terminate(2);
     let older = snapshot(&cluster, 2);
     // The next elections need the promise of n3.
@@ -225,7 +225,7 @@ fn data_is_not_called_safe_while_the_majority_includes_an_older_copy() {
 /// As after restoring a snapshot of a virtual machine. The node fetches only what the copy lacks.
 #[test]
 fn an_older_copy_of_a_directory_comes_back_by_itself() {
-    let mut cluster = Cluster::steady();
+    let mut cluster = Cluster::start();
     let master = cluster.master();
     let slave = (master + 1) % 3;
     commit(&cluster, master, &vec![7; 1 << 20]);
@@ -363,7 +363,7 @@ fn one_node_grows_loses_its_disk_and_stays_alone_again() {
 
 #[test]
 fn a_learner_serves_clients_and_delays_no_commit() {
-    let mut cluster = Builder::default().spares(1).steady().start();
+    let mut cluster = Builder::default().spares(1).start();
     cluster.launch(3);
     let typed = cluster.advice(0, "ctl member add n4");
     cluster.type_line(&format!("{typed} --role learner --wait")).done();

@@ -91,7 +91,7 @@ fn told(heard: &Value) -> String {
 
 #[test]
 fn a_cluster_with_tls_works_and_refuses_everybody_else() {
-    let mut cluster = Builder::default().steady().tls().start();
+    let mut cluster = Builder::default().tls().start();
     let certs = Certificates::open(&cluster.dir().join("certs"));
     let mut load = Load::start(&cluster, false);
 
@@ -235,7 +235,7 @@ fn with_openssl(dir: &Path) {
 
 #[test]
 fn certificates_of_openssl_alone_are_accepted() {
-    let mut cluster = Builder::default().steady().prepare();
+    let mut cluster = Builder::default().prepare();
     let dir = cluster.dir().join("openssl");
     fs::create_dir(&dir).expect("make a directory");
     with_openssl(&dir);
@@ -271,7 +271,7 @@ for node in n1 n2 n3; do cp crl.pem $node/; done"#;
 #[test]
 #[ignore = "the long run"]
 fn long_run_a_running_cluster_changes_to_tls_node_by_node() {
-    let mut cluster = Builder::default().start();
+    let mut cluster = Builder::default().shipped_timing().start();
     let certs = Certificates::make(&cluster.dir().join("certs"));
     let admin = certs.issue(Role::Admin, "tester");
     let load = Load::start(&cluster, false);
@@ -303,7 +303,7 @@ pub fn lost_connections(cluster: &Cluster) -> usize {
 #[test]
 #[ignore = "the long run"]
 fn long_run_renewed_certificates_are_used_without_losing_a_connection() {
-    let cluster = Builder::default().steady().tls().start();
+    let cluster = Builder::default().tls().start();
     let load = Load::start(&cluster, true);
     let before = lost_connections(&cluster);
     typed(&cluster, "cp certs/node-n2/cert.pem old.pem");
@@ -372,7 +372,7 @@ fn ends_within(stream: &mut Stream, seconds: u64) -> bool {
 #[test]
 #[ignore = "the long run"]
 fn long_run_a_revoked_administrator_and_a_revoked_member_are_cut_off() {
-    let mut cluster = Builder::default().tls().start();
+    let mut cluster = Builder::default().shipped_timing().tls().start();
     let certs = Certificates::open(&cluster.dir().join("certs"));
     let (ann, vera) = (certs.issue(Role::Admin, "ann"), certs.issue(Role::Viewer, "vera"));
     let short = certs.issue_for(Role::Admin, "short", Duration::from_secs(20));
@@ -458,7 +458,7 @@ fn long_run_the_authority_changes_node_by_node_while_clients_commit() {
 #[ignore = "the long run"]
 fn long_run_an_expired_member_keeps_its_connections() {
     permit::take();
-    let mut cluster = Builder::default().steady().tls().start();
+    let mut cluster = Builder::default().tls().start();
     let certs = Certificates::open(&cluster.dir().join("certs"));
     let slave = (cluster.master() + 1) % 3;
     let name = cluster.nodes[slave].name.clone();

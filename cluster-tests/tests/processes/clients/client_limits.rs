@@ -251,7 +251,7 @@ fn large_answers_are_sent_only_as_fast_as_the_client_reads() {
 fn thousands_of_pack_requests_start_only_a_few_packs() {
     const ASKED: usize = 128 << 10;
     // At this level the log has the commands that were refused.
-    let cluster = Builder::default().steady().set("log.level=\"debug\"").start();
+    let cluster = Builder::default().set("log.level=\"debug\"").start();
     let to = cluster.nodes[cluster.master()].durus;
     let mut bystander = connect(to);
     fill(&mut bystander, 0, 10);
@@ -290,7 +290,7 @@ fn thousands_of_pack_requests_start_only_a_few_packs() {
 /// `limits.wait_max`.
 #[test]
 fn without_a_majority_a_waiting_client_is_disconnected_after_wait_max() {
-    let mut cluster = Builder::default().steady().set("limits.wait_max=\"2s\"").start();
+    let mut cluster = Builder::default().set("limits.wait_max=\"2s\"").start();
     let last = cluster.master();
     let mut idle = connect(cluster.nodes[last].durus);
     let mut client = connect(cluster.nodes[last].durus);

@@ -36,7 +36,7 @@ fn change_many_others(cluster: &Cluster) {
 
 #[test]
 fn a_value_is_computed_again_after_a_long_idle_time_a_reload_of_the_proxy_and_a_restore() {
-    let cluster = Cluster::steady();
+    let cluster = Cluster::start();
     let proxy = Proxy::start(&cluster, &[]);
     let mut writer = StockClient::connect(cluster.nodes[0].durus);
     writer.commit(CREATE);

@@ -16,7 +16,7 @@ const COMMITS_BETWEEN: u64 = 100;
 #[ignore = "the long run"]
 fn long_run_promotes_lose_no_update_of_contending_clients() {
     permit::take();
-    let cluster = Cluster::steady();
+    let cluster = Cluster::start();
 
     let ports = cluster.durus_ports(&[0, 1, 2]);
     let args = ["--ports", &ports, "--workload", "hot", "--seconds", SECONDS, "--objects", "16"];

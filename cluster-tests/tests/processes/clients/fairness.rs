@@ -43,7 +43,7 @@ fn store(client: &mut Client, oids: &[u64], data: &[u8]) {
 #[ignore = "the long run"]
 fn long_run_a_small_client_is_not_blocked_by_fifteen_large_ones() {
     permit::take();
-    let cluster = Cluster::steady();
+    let cluster = Cluster::start();
     let to = cluster.nodes[cluster.master()].durus;
     let mut small = connect(to);
     let root = small.new_oids(1).expect("new oids");
@@ -95,7 +95,7 @@ fn long_run_a_small_client_is_not_blocked_by_fifteen_large_ones() {
 fn long_run_a_large_commit_causes_at_most_three_conflicts_in_a_row() {
     permit::take();
     const MEGABYTES: &str = "24";
-    let cluster = Cluster::steady();
+    let cluster = Cluster::start();
     let master = cluster.master();
     let port = |node: usize| cluster.nodes[node % 3].durus.port().to_string();
     for (large, small) in [(master, master), (master, master + 1), (master + 2, master)] {

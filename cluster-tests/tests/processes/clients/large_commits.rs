@@ -47,7 +47,7 @@ fn sent(cluster: &Cluster, host: usize) -> u64 {
 #[ignore = "the long run"]
 fn long_run_large_commits_reach_all_nodes_also_one_that_was_down() {
     permit::take();
-    let mut cluster = Cluster::steady();
+    let mut cluster = Cluster::start();
     let before = epoch(&cluster);
     let master = cluster.master();
     let (slave, other) = ((master + 1) % 3, (master + 2) % 3);
@@ -90,7 +90,7 @@ fn long_run_a_large_commit_on_a_slow_line_is_sent_once() {
             return print(&format!("SKIPPED: large commits: no network namespaces: {why}"));
         }
     };
-    let mut cluster = Builder::default().network(net).start();
+    let mut cluster = Builder::default().shipped_timing().network(net).start();
     cluster.net().worsen(0, (15, 15));
     cluster.wait_healthy();
     let master = cluster.master();
@@ -126,7 +126,7 @@ fn reads_do_not_wait_for_a_large_commit_on_a_slow_line() {
     /// At this rate the commit is under way until the test ends the limit.
     const BYTES_PER_S: u64 = 200_000;
     const READS: usize = 20;
-    let cluster = Builder::default().lines().steady().start();
+    let cluster = Builder::default().lines().start();
     let master = cluster.master();
     let (slave, other) = ((master + 1) % 3, (master + 2) % 3);
     let connect = |node: usize| Client::connect(cluster.nodes[node].durus).expect("connect");

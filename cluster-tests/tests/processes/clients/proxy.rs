@@ -64,7 +64,7 @@ fn proxies(cluster: &Cluster) -> Value {
 
 #[test]
 fn answers_across_a_kill_equal_those_of_a_node_that_lived() {
-    let mut cluster = Cluster::steady();
+    let mut cluster = Cluster::start();
     let proxy = Proxy::start(&cluster, &[]);
     let master = cluster.master();
     let victim = cluster.wait_for("a slave", SOON.as_secs(), |cluster| {
@@ -97,7 +97,7 @@ fn answers_across_a_kill_equal_those_of_a_node_that_lived() {
 
 #[test]
 fn clients_stay_through_a_restart_of_all_nodes_and_through_packs_that_the_proxy_has_missed() {
-    let mut cluster = Cluster::steady();
+    let mut cluster = Cluster::start();
     let proxy = Proxy::start(&cluster, &[]);
     let mut client = fill(proxy.address);
     client.load_all(&[1, 9]).unwrap();
@@ -214,7 +214,7 @@ fn listeners_have_their_rules_and_the_limits_of_the_node_apply_too() {
 
 #[test]
 fn only_the_certificate_of_a_proxy_is_let_in_and_it_allows_nothing_else() {
-    let mut cluster = Builder::default().steady().tls().start();
+    let mut cluster = Builder::default().tls().start();
     let certs = Certificates::open(&cluster.dir().join("certs"));
     let plain = Proxy::launch(&cluster, Command::new(packmaster()), &[]);
     wait_until(&cluster, "the reason", || {

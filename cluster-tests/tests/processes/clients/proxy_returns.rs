@@ -88,7 +88,7 @@ fn grow(cluster: &mut Cluster) {
 #[test]
 fn a_proxy_notices_that_an_idle_cluster_was_put_back() {
     // After an election, `fill` may get other oids. The restarts get the usual limit, since they may wait that long.
-    let mut cluster = Cluster::steady();
+    let mut cluster = Cluster::start();
     cluster.set("timing.silence_ms=500");
     put_back_under_a_proxy(cluster, |_| ());
 }
@@ -163,7 +163,7 @@ fn proxy_of_first(cluster: &mut Cluster, args: &[&str]) -> Proxy {
 
 #[test]
 fn a_proxy_outlives_every_node_of_its_list_also_through_a_reload_and_a_restart() {
-    let mut cluster = Cluster::steady();
+    let mut cluster = Cluster::start();
     let file = cluster.dir().join("members");
     let setting = format!("members_file={}", file.display());
     let proxy = proxy_of_first(&mut cluster, &["--set", &setting]);

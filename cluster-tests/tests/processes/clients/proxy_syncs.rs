@@ -29,7 +29,7 @@ fn writer(cluster: &Cluster) -> Client {
 
 #[test]
 fn every_sync_sees_the_last_commit_whichever_slave_is_frozen() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Builder::default().shipped_timing().start();
     let (proxy, mut writer) = (Proxy::start(&cluster, &[]), writer(&cluster));
     let mut reader = Client::connect(proxy.address).unwrap();
     reader.sync().unwrap();

@@ -9,7 +9,7 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
-use cluster_tests::cluster::Cluster;
+use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::fixture::print;
 use cluster_tests::permit;
 use cluster_tests::python::{self, Workload};
@@ -111,7 +111,7 @@ fn rounds(time: Duration, seed: u64) {
         .map_or(seed, |text| text.parse().expect("REAL_FAULTS_SEED is a number"));
     println!("seed {seed}");
     let mut rng = Rng::new(seed);
-    let mut cluster = Cluster::start();
+    let mut cluster = Builder::default().shipped_timing().start();
     state(&cluster, 0, true);
     let (began, mut number) = (Instant::now(), 0);
     while number == 0 || began.elapsed() < time {

@@ -13,7 +13,7 @@ const ATTEMPTS_MAX: &str = "24";
 #[ignore = "the long run"]
 fn long_run_a_large_commit_gets_through_the_master_a_slave_and_a_proxy() {
     permit::take();
-    let cluster = Cluster::steady();
+    let cluster = Cluster::start();
     let proxy = Proxy::start(&cluster, &[]);
     let master = cluster.master();
     let fast = cluster.nodes[master].durus;

@@ -110,7 +110,7 @@ fn d1_an_invalid_request_ends_its_connection_only() {
     let short = [&b"C\0\0\0\x14\0\0\0\x40"[..], &[0; 16]].concat();
     let unknown = [b"C", &commit_data(&[(NOBODYS, record(NOBODYS, b"x", &[]))])[..]].concat();
     let offences = [("a record longer than its commit", short), ("an unknown oid", unknown)];
-    let cluster = Cluster::steady();
+    let cluster = Cluster::start();
     let mut bystander = client(&cluster);
     fill(&mut bystander, 3);
     for (what, bytes) in offences {
@@ -174,7 +174,7 @@ fn d1_a_commit_to_a_read_only_file_is_stored_in_the_copy() {
     assert!(theirs.commit(&[root([1])]).is_err());
     assert!(server.ends_within(PATIENCE), "stock Durus survives a commit to a read-only file");
 
-    let cluster = Builder::default().steady().import(&file).start();
+    let cluster = Builder::default().import(&file).start();
     let mut ours = client(&cluster);
     goes_on(&mut ours);
     ours.store(3, b"changed");
@@ -216,7 +216,7 @@ fn long_run_d2_more_connections_than_select_can_handle() {
 #[ignore = "the long run"]
 fn long_run_d3_a_stalled_client_blocks_no_other() {
     const NOW: Duration = Duration::from_millis(100);
-    let cluster = Cluster::steady();
+    let cluster = Cluster::start();
     fill(&mut client(&cluster), 3);
     let theirs = Stock::new();
     fill(&mut theirs.client(), 3);
@@ -255,7 +255,7 @@ fn d4_a_commit_of_a_lost_client_is_announced_to_others() {
     assert!(stored.ends_with(b"changed"), "stock Durus has not stored it");
     assert_eq!(witness.sync().expect("sync"), [0_u64; 0], "stock Durus has announced the change");
 
-    let cluster = Cluster::steady();
+    let cluster = Cluster::start();
     let mut witness = client(&cluster);
     fill(&mut witness, 3);
     let (mut stored, mut known) = (0, witness.load(1).expect("load"));
@@ -384,7 +384,7 @@ fn d8_a_truncated_or_flipped_file_is_noticed_and_repaired() {
     unharmed(cluster);
 
     // In a cluster, the other nodes repair a damaged file, also if its end is missing.
-    let mut cluster = Cluster::steady();
+    let mut cluster = Cluster::start();
     let mut bystander = client(&cluster);
     fill(&mut bystander, 50);
     cluster.wait_level();

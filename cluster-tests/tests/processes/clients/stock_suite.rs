@@ -88,7 +88,7 @@ enum Through {
 impl Through {
     fn cluster(self) -> Builder {
         match self {
-            Through::Master | Through::Slave => Builder::default().steady(),
+            Through::Master | Through::Slave => Builder::default(),
             Through::Single => Builder::default().nodes(1),
         }
     }
@@ -189,7 +189,7 @@ fn stock_stress_test_on_a_single_node() {
 fn long_run_stock_stress_test_while_masters_are_killed() {
     permit::take();
     const KILLS: usize = 6;
-    let mut cluster = Cluster::steady();
+    let mut cluster = Cluster::start();
     let victim = cluster.master();
     let others: Vec<usize> = (0..3).filter(|&i| i != victim).collect();
     make_graph(&cluster.durus_ports(&others[..1]));
@@ -350,7 +350,7 @@ fn long_run_stock_suite_through_a_slave_while_the_master_is_killed() {
     let mut failures = Vec::new();
     let mut among = 0;
     for (module, class, check) in WHILE_KILLED {
-        let mut cluster = Cluster::steady();
+        let mut cluster = Cluster::start();
         let master = cluster.master();
         let slave = (master + 1) % cluster.nodes.len();
         let port = cluster.durus_ports(&[slave]);
@@ -394,7 +394,7 @@ fn long_run_stock_suite_through_a_proxy_whose_node_is_killed() {
     permit::take();
     let listed = python::run("stock_suite.py", &["list"], 60);
     let start = || {
-        let cluster = Cluster::steady();
+        let cluster = Cluster::start();
         (Proxy::start(&cluster, &[]), cluster)
     };
     let (mut shared, mut count, mut kills) = (start(), 0, 0);
@@ -444,7 +444,7 @@ fn long_run_stock_suite_through_a_proxy_whose_node_is_killed() {
 #[ignore = "the long run"]
 fn long_run_stock_stress_test_through_a_proxy_whose_node_is_killed_again_and_again() {
     permit::take();
-    let mut cluster = Cluster::start();
+    let mut cluster = Builder::default().shipped_timing().start();
     let proxy = Proxy::start(&cluster, &[]);
     let port = proxy.address.port().to_string();
     make_graph(&port);

@@ -21,7 +21,7 @@ fn the_only_node_refuses_no_commit_for_an_object_that_it_has_not_used() {
 #[ignore = "the long run"]
 fn long_run_proxies_refuse_fewer_than_one_commit_in_a_hundred() {
     permit::take();
-    let cluster = Cluster::steady();
+    let cluster = Cluster::start();
     let proxies = [(); 2].map(|()| Proxy::start(&cluster, &[]));
     let [first, second] = proxies.each_ref().map(|proxy| proxy.address.to_string());
     let outcome = python::run("turns.py", &["writers", &first, &second, "--commits", "500"], 300);
@@ -91,7 +91,7 @@ fn only_a_rival_waits_for_a_turn_and_the_status_names_the_client() {
 
 #[test]
 fn a_snapshot_outlives_a_move_of_the_proxy_and_its_loss_by_a_pack_is_counted() {
-    let mut cluster = Cluster::steady();
+    let mut cluster = Cluster::start();
     let proxy = Proxy::start(&cluster, &["--set", "snapshot_reads=10min"]);
     let mut site = StockClient::connect(cluster.nodes[cluster.master()].durus);
     site.commit("root.update({name: Dict(n=0) for name in ['a', 'b', 'c', 'd', 'job']})");

@@ -67,7 +67,7 @@ fn restart_alone(cluster: &mut Cluster) {
 
 #[test]
 fn a_lone_node_gives_a_backup_only_on_request_and_that_rotates_nothing() {
-    let mut cluster = Builder::default().start();
+    let mut cluster = Cluster::start();
     let dir = directory(&cluster, "my backups");
     commit(&cluster, 5, 10);
     let line = "packmaster ctl backup 'my backups' --keep 1 --output json";
@@ -98,7 +98,7 @@ fn a_lone_node_gives_a_backup_only_on_request_and_that_rotates_nothing() {
 
 #[test]
 fn a_witness_and_a_frozen_node_are_passed_over() {
-    let mut cluster = Builder::default().steady().witness().start();
+    let mut cluster = Builder::default().witness().start();
     let dir = directory(&cluster, "out");
     commit(&cluster, 3, 10);
     let (master, witness) = (cluster.master(), cluster.nodes[2].peer);
@@ -121,7 +121,7 @@ fn long_run_nodes_of_release_0_2_give_a_backup_only_with_a_majority() {
     let Some(previous) = release(RELEASE_0_2) else {
         return print("SKIPPED: upgrade: this checkout lacks the commit of the previous release");
     };
-    let mut cluster = Builder::default().steady().binary(&previous).start();
+    let mut cluster = Builder::default().binary(&previous).start();
     let dir = directory(&cluster, "out");
     commit(&cluster, 5, 10);
     let mut newest = String::new();
@@ -146,7 +146,7 @@ fn long_run_nodes_of_release_0_2_give_a_backup_only_with_a_majority() {
 #[test]
 #[ignore = "the long run"]
 fn long_run_a_stream_goes_on_with_the_next_node_and_fails_without_one_or_without_a_reader() {
-    let mut cluster = Builder::default().start();
+    let mut cluster = Builder::default().shipped_timing().start();
     // Much more than is read ahead, so that a full pipe holds the copy up in its middle.
     commit(&cluster, 40, 1 << 20);
     cluster.wait_level();

@@ -73,7 +73,7 @@ fn long_run_ten_clusters_in_a_row_start_on_copies_of_one_file() {
     let mut epochs = Vec::new();
     for generation in 0..GENERATIONS {
         let nodes = if generation % 2 == 0 { 3 } else { 1 };
-        let mut builder = Builder::default().nodes(nodes).steady();
+        let mut builder = Builder::default().nodes(nodes);
         if generation > 0 {
             builder = builder.import(&file);
         }

@@ -81,7 +81,7 @@ fn another_cluster_of_the_same_name_is_not_taken_for_missed_packs() {
 
 #[test]
 fn a_follower_leaves_its_node_and_needs_a_majority() {
-    let (mut cluster, standby) = (Cluster::start(), Standby::new(None));
+    let (mut cluster, standby) = (Builder::default().shipped_timing().start(), Standby::new(None));
     put(cluster.nodes[0].durus, 1);
     let source = format!("-s node:{}", cluster.nodes[0].peer);
     let follower = standby.follow(&source, &[]);

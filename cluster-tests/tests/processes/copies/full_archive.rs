@@ -46,7 +46,7 @@ fn a_shorter_keep_makes_room_although_every_node_has_failed_to_upload() {
     }
     let standby = Standby::new(None);
     let store = SmallDisk::mount(&standby.path("store"), 2).unwrap();
-    let cluster = Cluster::steady();
+    let cluster = Cluster::start();
     let oldest = fill_before_a_pack(&cluster, &standby, &store);
     (0..3).for_each(|node| cluster.wait_logged(node, "the archive can't be updated", 1));
     assert!(oldest.exists());

@@ -11,7 +11,7 @@ use crate::copies::restore::restore;
 use crate::support::standby::{Standby, put};
 
 fn start(nodes: usize) -> (Cluster, Standby) {
-    let (cluster, standby) = (Builder::default().nodes(nodes).steady().start(), Standby::new(None));
+    let (cluster, standby) = (Builder::default().nodes(nodes).start(), Standby::new(None));
     set(&cluster, "archive.every", "1s");
     set(&cluster, "archive.url", standby.path("archive").to_str().unwrap());
     archived(&cluster, 1);

@@ -43,7 +43,7 @@ pub fn archived(cluster: &Cluster, n: u32) -> (u64, usize) {
 }
 
 fn every_state_is_archived(standby: &Standby, url: &str) {
-    let mut cluster = Builder::default().steady().prepare();
+    let mut cluster = Builder::default().prepare();
     let launch = |cluster: &mut Cluster, node| {
         let mut command = Command::new(packmaster());
         standby.s3.iter().for_each(|s3| s3.configure(&mut command));
@@ -126,7 +126,7 @@ fn restore_and_archive(cluster: &Cluster, good: u64) {
 
 #[test]
 fn the_commits_that_a_restore_gives_up_are_all_in_the_archive() {
-    let (cluster, standby) = (Cluster::steady(), Standby::new(None));
+    let (cluster, standby) = (Cluster::start(), Standby::new(None));
     let good = archive_a_state_to_restore(&cluster, &standby);
     let mut client = StockClient::connect(cluster.nodes[0].durus);
     let busy = Busy::start([move || _ = client.run("c.abort(); root['n'] += 1; c.commit()")]);
@@ -158,7 +158,7 @@ fn a_commit_that_only_the_master_has_in_an_imported_backup_is_in_the_archive() {
 }
 
 fn archive_restores_on_slow_lines(builder: Builder, standby: &Standby) {
-    let cluster = builder.lines().steady().start();
+    let cluster = builder.lines().start();
     let good = archive_a_state_to_restore(&cluster, standby);
     cluster.lines().rate_everywhere(Some(200_000));
     let mut client = StockClient::connect(cluster.nodes[cluster.master()].durus);
@@ -220,7 +220,7 @@ fn pack_before_the_second_update(cluster: &Cluster, standby: &Standby) -> (usize
 
 #[test]
 fn a_short_silence_of_the_only_node_with_an_older_file_leaves_no_gap() {
-    let (mut cluster, standby) = (Cluster::steady(), Standby::new(None));
+    let (mut cluster, standby) = (Cluster::start(), Standby::new(None));
     let (holder, only_in_the_old_file) = pack_before_the_second_update(&cluster, &standby);
     let others = [(holder + 1) % 3, (holder + 2) % 3];
     for other in others {
@@ -261,7 +261,7 @@ fn an_older_file_that_no_node_has_leaves_a_gap_and_later_states_are_archived() {
 
 #[test]
 fn a_node_that_lacks_an_older_file_leaves_the_archive_to_another() {
-    let (mut cluster, standby) = (Cluster::steady(), Standby::new(None));
+    let (mut cluster, standby) = (Cluster::start(), Standby::new(None));
     let (archiver, only_in_the_old_file) = pack_before_the_second_update(&cluster, &standby);
     let next = 3 - archiver - cluster.master();
     cluster.terminate(next);

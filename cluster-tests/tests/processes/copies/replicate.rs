@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use cluster_tests::binary::packmaster;
 use cluster_tests::client::{Busy, Client, Committed, record};
-use cluster_tests::cluster::Builder;
+use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::ports::Ports;
 use cluster_tests::stock;
 use packmaster_sim::chaincheck;
@@ -186,7 +186,7 @@ fn a_replica_follows_a_stock_server_through_kills_and_a_pack() {
 
 #[test]
 fn a_replica_follows_a_cluster_through_a_pack_and_a_promote() {
-    let cluster = Builder::default().prefer(0).steady().start();
+    let cluster = Builder::default().prefer(0).start();
     let dir = TempDir::new().expect("create a directory");
     let (copy, log) = (dir.path().join("copy.durus"), dir.path().join("log"));
     let port = cluster.nodes[0].durus.port();
@@ -213,7 +213,7 @@ fn a_replica_follows_a_cluster_through_a_pack_and_a_promote() {
 /// Runs `ctl backup` while clients commit. Each backup must be a valid file of the requested moment.
 #[test]
 fn a_backup_under_load_ends_with_the_requested_transaction() {
-    let cluster = Builder::default().start();
+    let cluster = Cluster::start();
     let dir = TempDir::new().expect("create a directory");
     let (now, then) = (dir.path().join("now.durus"), dir.path().join("then.durus"));
     let port = cluster.nodes[0].durus.port();

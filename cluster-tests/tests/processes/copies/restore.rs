@@ -34,7 +34,7 @@ fn state_on(cluster: &Cluster, node: usize) -> String {
 
 #[test]
 fn clients_stay_and_see_the_earlier_state_and_the_restore_is_taken_back() {
-    let cluster = Cluster::steady();
+    let cluster = Cluster::start();
     let proxy = Proxy::start(&cluster, &[]);
     let mut clients =
         [proxy.address, cluster.nodes[0].durus, cluster.nodes[1].durus].map(StockClient::connect);
@@ -105,7 +105,7 @@ fn the_list_of_commits_leads_to_a_time() {
 
 #[test]
 fn a_node_that_was_away_brings_no_commit_back() {
-    let mut cluster = Cluster::steady();
+    let mut cluster = Cluster::start();
     let (master, away) = (cluster.master(), (cluster.master() + 1) % 3);
     let mut client = StockClient::connect(cluster.nodes[master].durus);
     client.commit("root['a'] = Dict(n=1)");
@@ -175,7 +175,7 @@ fn a_proxy_that_has_oids_of_the_earlier_state_loses_only_the_client_that_holds_t
 
 #[test]
 fn a_backup_is_restored_and_so_is_a_file_of_stock_durus() {
-    let (cluster, standby) = (Cluster::steady(), Standby::new(None));
+    let (cluster, standby) = (Cluster::start(), Standby::new(None));
     let path = |name| standby.path(name).display().to_string();
     let n = |node: usize| StockClient::connect(cluster.nodes[node].durus).run("result = root['n']");
     put(cluster.nodes[0].durus, 1);

@@ -39,7 +39,7 @@ fn refused(cluster: &Cluster, seq: &str, says: &str) {
 
 #[test]
 fn one_transaction_is_taken_back_through_any_node_and_later_ones_stay() {
-    let cluster = Builder::default().steady().tls().start();
+    let cluster = Builder::default().tls().start();
     commit(&cluster, "root['a'], root['b'] = Dict(n=1), Dict(n=1)");
     let mistake = commit(&cluster, "del root['a']; root['c'] = Dict(n=1)");
     commit(&cluster, "root['b']['n'] = 2");

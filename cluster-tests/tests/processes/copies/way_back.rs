@@ -37,7 +37,7 @@ fn wait_generations(cluster: &Cluster, wanted: &[u64]) {
 
 #[test]
 fn the_state_before_a_restore_outlasts_limits_packs_and_restores_until_it_is_released() {
-    let cluster = Cluster::steady();
+    let cluster = Cluster::start();
     set(&cluster, "keep.bytes", "1");
     put(cluster.nodes[0].durus, 1);
     let early = seq(&cluster);
@@ -221,7 +221,7 @@ fn the_plan_names_another_cluster_and_missing_objects() {
 
 #[test]
 fn a_backup_replaces_a_file_that_is_damaged_on_every_node() {
-    let (cluster, standby) = (Cluster::steady(), Standby::new(None));
+    let (cluster, standby) = (Cluster::start(), Standby::new(None));
     let backup = standby.path("backup.durus").display().to_string();
     let mut client = StockClient::connect(cluster.nodes[0].durus);
     client.commit("import durus.serialize as s; s.WRITE_COMPRESSED_STATE_PICKLES = False; root['a'] = Dict(n='LIVE' * \

@@ -44,7 +44,7 @@ fn launch(cluster: &mut Cluster, node: usize) {
 /// seq.
 fn start(nodes: usize, standby: &Standby) -> Option<(Cluster, u64)> {
     library()?;
-    let mut cluster = Builder::default().steady().nodes(nodes).prepare();
+    let mut cluster = Builder::default().nodes(nodes).prepare();
     for node in 0..nodes {
         set_clock(&cluster, node, 0);
         launch(&mut cluster, node);

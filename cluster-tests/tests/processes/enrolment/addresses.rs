@@ -81,7 +81,7 @@ fn status_in_the_directory_of_a_silent_node_is_not_about_a_proxy() {
 #[test]
 fn all_nodes_move_at_once_and_the_last_one_finds_the_others_later() {
     let Some(mut hosts) = Hosts::new() else { return };
-    let nodes = hosts.three_nodes();
+    let nodes = hosts.three_nodes_with_shipped_timing();
     super::hosts::wait_for("the list of members", || {
         hosts.attempt(0, "grep '^join' site.packmaster/packmaster.toml")
     });
@@ -104,7 +104,7 @@ fn all_nodes_move_at_once_and_the_last_one_finds_the_others_later() {
 #[test]
 fn a_copy_that_has_run_beside_its_member_does_not_take_its_place() {
     let Some(mut hosts) = Hosts::new() else { return };
-    let [first, second, third] = hosts.three_nodes();
+    let [first, second, third] = hosts.three_nodes_with_shipped_timing();
     third.stop();
     hosts.type_in(2, &format!("cp -a site-n3.packmaster '{}'", hosts.path(APP, "").display()));
     let third = hosts.start(2, "packmaster join");

@@ -19,7 +19,7 @@ fn certificate(status: &Status, node: &str) -> Option<(String, i64)> {
 #[ignore = "the long run"]
 fn long_run_certificates_renew_themselves_unless_revoked() {
     let Some(mut hosts) = Hosts::new() else { return };
-    let [_first, second, mut third] = hosts.three_nodes();
+    let [_first, second, mut third] = hosts.three_nodes_with_shipped_timing();
     let (proxy, before) = (hosts.proxy(0), certificate(&hosts.wait_healthy(0, 3), "n2").unwrap());
     second.stop();
     let tls = hosts.path(1, "site-n2.packmaster/tls");
@@ -57,7 +57,7 @@ fn long_run_certificates_renew_themselves_unless_revoked() {
 #[ignore = "the long run"]
 fn long_run_a_copy_of_the_authority_outlives_the_first_host() {
     let Some(mut hosts) = Hosts::new() else { return };
-    let [first, _second, _third] = hosts.three_nodes();
+    let [first, _second, _third] = hosts.three_nodes_with_shipped_timing();
     let copy = hosts.advice(0, "alone has the key");
     hosts.type_in(2, &copy);
     hosts.wait_until(0, "the copy", |status| status.next.is_empty());
@@ -82,7 +82,8 @@ fn long_run_a_copy_of_the_authority_outlives_the_first_host() {
 #[ignore = "the long run"]
 fn long_run_a_lost_authority_is_replaced_while_clients_commit() {
     let Some(mut hosts) = Hosts::new() else { return };
-    let ([first, second, _third], _proxy) = (hosts.three_nodes(), hosts.proxy(0));
+    let ([first, second, _third], _proxy) =
+        (hosts.three_nodes_with_shipped_timing(), hosts.proxy(0));
     let writers = hosts.writers(APP, "w");
     let old = hosts.type_in(0, "packmaster invite --role admin");
     let exports = hosts.type_in(0, &old);
@@ -212,7 +213,7 @@ fn long_run_the_key_is_copied_to_a_member_with_a_slow_disk() {
 #[ignore = "the long run"]
 fn long_run_a_revoked_member_stays_out_although_the_ca_is_replaced_at_once() {
     let Some(mut hosts) = Hosts::new() else { return };
-    let [first, _second, _third] = hosts.three_nodes();
+    let [first, _second, _third] = hosts.three_nodes_with_shipped_timing();
     let commands = ["--copy-to n2", "--revoke n1", "--replace"]
         .map(|option| format!("packmaster ctl authority {option}"));
     let printed = hosts.type_in(2, &commands.join("; "));

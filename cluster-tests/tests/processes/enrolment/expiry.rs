@@ -31,7 +31,7 @@ fn the_holder_of_the_key_starts_after_a_year_and_after_a_wrong_clock() {
 #[test]
 fn a_cluster_comes_back_after_a_year_without_the_member_that_was_removed() {
     let Some((mut hosts, later)) = Hosts::new().zip(clock(400)) else { return };
-    let nodes = hosts.three_nodes();
+    let nodes = hosts.three_nodes_with_shipped_timing();
     let fourth = hosts.join(0, APP);
     hosts.wait_healthy(0, 4);
     drop(fourth);
@@ -58,7 +58,7 @@ fn a_cluster_comes_back_after_a_year_without_the_member_that_was_removed() {
 #[test]
 fn a_cluster_comes_back_after_a_year_without_its_ca_key() {
     let Some((mut hosts, later)) = Hosts::new().zip(clock(400)) else { return };
-    let nodes = hosts.three_nodes();
+    let nodes = hosts.three_nodes_with_shipped_timing();
     let writers = hosts.writers(1, "w");
     drop(nodes);
     let [_second, third] = [1, 2].map(|host| hosts.start(host, &format!("{later} {JOIN}")));
@@ -86,7 +86,7 @@ fn a_cluster_comes_back_after_a_year_without_its_ca_key() {
 #[ignore = "the long run"]
 fn long_run_a_clock_that_is_far_ahead_is_named_and_nothing_is_replaced() {
     let Some((mut hosts, later)) = Hosts::new().zip(clock(400)) else { return };
-    let [first, _second, third] = hosts.three_nodes();
+    let [first, _second, third] = hosts.three_nodes_with_shipped_timing();
     let check = |hosts: &Hosts, host, wrong: &str| {
         hosts.advice(host, &format!("{wrong} has a clock that differs from the others by +3"));
         let all = hosts.wait_until(host, "a status", |_| true).next.concat();

@@ -122,17 +122,18 @@ impl Hosts {
         node
     }
 
-    pub fn three_nodes(&mut self) -> [Terminal; 3] {
+    /// The processes that `serve` and `join` have started. This is for tests of failover, of what a node knows before
+    /// its first restart, and of hosts that join later, whose timing would differ from that of a steady cluster.
+    pub fn three_nodes_with_shipped_timing(&mut self) -> [Terminal; 3] {
         let nodes = [self.serve(), self.join(0, 1), self.join(1, 2)];
         self.wait_healthy(0, 3);
         nodes
     }
 
-    /// Restarts the nodes so that a busy machine causes no election (see `Builder::steady`). `serve` and `join` have no
-    /// option for the timing, but they keep what is added to the configuration.
-    pub fn restart_steady(&mut self, nodes: [Terminal; 3]) -> [Terminal; 3] {
-        self.wait_healthy(0, 3);
-        nodes.into_iter().for_each(Terminal::stop);
+    /// A steady cluster, in which a busy machine causes no election (see `Builder`). That takes a restart: `serve` and
+    /// `join` have no option for the timing, but they keep what is added to the configuration.
+    pub fn three_nodes(&mut self) -> [Terminal; 3] {
+        self.three_nodes_with_shipped_timing().into_iter().for_each(Terminal::stop);
         let timing = format!("\n[timing]\nsilence_ms = {}", STEADY_SILENCE.as_millis());
         let nodes = [0, 1, 2].map(|host| {
             self.type_in(host, &format!("echo '{timing}' | tee -a */packmaster.toml"));

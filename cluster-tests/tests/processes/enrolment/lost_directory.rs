@@ -192,7 +192,8 @@ fn replace_first_node(hosts: &mut Hosts) -> Terminal {
 #[ignore = "the long run"]
 fn long_run_the_first_node_returns_on_a_new_disk_although_it_had_the_only_ca_key() {
     let Some(mut hosts) = Hosts::new() else { return };
-    let ([first, _second, _third], _proxy) = (hosts.three_nodes(), hosts.proxy(0));
+    let ([first, _second, _third], _proxy) =
+        (hosts.three_nodes_with_shipped_timing(), hosts.proxy(0));
     let writers = hosts.writers(APP, "w");
     drop(first);
     hosts.type_in(0, "rm -r site.packmaster");
@@ -232,7 +233,7 @@ fn a_serve_that_fails_leaves_nothing_behind() {
 #[test]
 fn a_new_disk_says_what_to_run_and_where_and_raises_no_false_alarm() {
     let Some(mut hosts) = Hosts::new() else { return };
-    let [_first, _second, third] = hosts.three_nodes();
+    let [_first, _second, third] = hosts.three_nodes_with_shipped_timing();
     drop(third);
     hosts.type_in(2, "rm -r site-n3.packmaster");
     let join = hosts.type_in(0, "packmaster invite --name n3");

@@ -21,8 +21,7 @@ fn a_check_that_cannot_ask_prints_one_line_and_exits_with_3() {
 fn the_switch_of_a_pack_is_not_called_unavailable() {
     let Some(mut hosts) = Hosts::new() else { return };
     hosts.type_in(0, super::serve::WRITE);
-    let nodes = hosts.three_nodes();
-    let _nodes = hosts.restart_steady(nodes);
+    let _nodes = hosts.three_nodes();
     let printed = hosts.type_in(
         1,
         "(until [ -e packed ]; do packmaster status --check || true; done) &

@@ -64,7 +64,7 @@ fn a_node_is_removed_by_a_command_that_asks_only_that_node() {
 #[test]
 fn the_last_holder_is_not_removed_while_it_is_down() {
     let Some(mut hosts) = Hosts::new() else { return };
-    let [first, second, _third] = hosts.three_nodes();
+    let [first, second, _third] = hosts.three_nodes_with_shipped_timing();
     hosts.wait_until(1, "the report of n1", |status| holders(status) == ["n1"]);
     drop(first);
     let wait_for_successor = |hosts: &Hosts| {
@@ -98,7 +98,7 @@ fn the_last_holder_is_not_removed_while_it_is_down() {
 #[ignore = "the long run"]
 fn long_run_two_holders_that_are_removed_at_once_leave_the_key_behind() {
     let Some(mut hosts) = Hosts::new() else { return };
-    let _nodes = (hosts.three_nodes(), hosts.join(0, APP));
+    let _nodes = (hosts.three_nodes_with_shipped_timing(), hosts.join(0, APP));
     hosts.wait_healthy(0, 4);
     hosts.type_in(0, "packmaster ctl authority --copy-to n2");
     std::thread::scope(|scope| {
@@ -118,7 +118,7 @@ fn long_run_two_holders_that_are_removed_at_once_leave_the_key_behind() {
 #[ignore = "the long run"]
 fn long_run_a_replaced_disk_loses_its_certificate_unless_the_new_disk_uses_it() {
     let Some(mut hosts) = Hosts::new() else { return };
-    let [_first, _second, third] = hosts.three_nodes();
+    let [_first, _second, third] = hosts.three_nodes_with_shipped_timing();
     let old = serial(&hosts.wait_healthy(0, 3), "n3");
     let replace = "packmaster ctl member replace n3 --wait --timeout 60s";
 
@@ -144,7 +144,7 @@ fn long_run_a_replaced_disk_loses_its_certificate_unless_the_new_disk_uses_it() 
 #[test]
 fn a_node_that_was_down_forms_a_majority_with_a_member_that_it_has_never_seen() {
     let Some(mut hosts) = Hosts::new() else { return };
-    let [mut first, second, third] = hosts.three_nodes();
+    let [mut first, second, third] = hosts.three_nodes_with_shipped_timing();
     third.stop();
     let _fourth = hosts.join(0, APP);
     hosts.wait_until(1, "the new voter", |status| {

@@ -92,7 +92,7 @@ fn other_users_have_their_role_on_the_loopback_port_and_at_other_members() {
 #[test]
 fn a_members_host_reaches_all_members_without_a_certificate() {
     let Some(mut hosts) = Hosts::new() else { return };
-    let _nodes = hosts.three_nodes();
+    let _nodes = hosts.three_nodes_with_shipped_timing();
     for command in ["verify --wait", "log", "orphans list", "top --for 1s", "support"] {
         let printed = hosts.type_in(2, &format!("packmaster ctl {command} 2>&1"));
         assert!(!printed.contains("only connections with TLS"), "{command}: {printed}");
@@ -231,7 +231,7 @@ fn commands_after_leave_do_not_reach_another_cluster_on_the_host() {
 #[test]
 fn the_advice_for_a_lost_majority_works_without_a_certificate() {
     let Some(mut hosts) = Hosts::new() else { return };
-    let [first, _second, third] = hosts.three_nodes();
+    let [first, _second, third] = hosts.three_nodes_with_shipped_timing();
     drop((first, third));
     let printed = hosts.type_in(1, &hosts.advice(1, "packmaster ctl rescue show"));
     assert!(printed.contains("n2 has the most data"), "{printed}");

@@ -263,9 +263,7 @@ fn a_restored_cluster_has_the_old_settings_and_the_archive_only_if_it_takes_it_o
 fn each_host_restores_through_its_own_socket() {
     let Some(mut hosts) = Hosts::new() else { return };
     hosts.type_in(0, WRITE);
-    let nodes = [hosts.serve(), hosts.join(0, 1), hosts.join(0, 2)];
-    // An election would cancel a restore.
-    let _nodes = hosts.restart_steady(nodes);
+    let _nodes = hosts.three_nodes();
     hosts.wait_until(0, "three voters", |status| status.survives_failures == 1);
     let count = "python -c \"from durus.connection import Connection; from durus.client_storage import ClientStorage
 print(len(Connection(ClientStorage()).root))\"";

@@ -23,7 +23,8 @@ fn upgrade_in_place(created_by: (&str, &str)) {
     };
     let Some(mut hosts) = Hosts::new() else { return };
     let new = std::mem::replace(&mut hosts.bin, old.parent().unwrap().to_owned());
-    let ([first, second, third], _proxy) = (hosts.three_nodes(), hosts.proxy(0));
+    let ([first, second, third], _proxy) =
+        (hosts.three_nodes_with_shipped_timing(), hosts.proxy(0));
     let writers = hosts.writers(APP, "w");
     if created_by == RELEASE_0_3 {
         copy_the_authority_by_hand(&hosts);

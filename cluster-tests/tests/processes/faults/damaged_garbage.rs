@@ -53,7 +53,7 @@ fn restart_all(cluster: &mut Cluster) {
 
 #[test]
 fn a_backup_waits_for_the_pack_that_removes_garbage_damaged_on_all_nodes() {
-    let mut cluster = Cluster::steady();
+    let mut cluster = Cluster::start();
     let oid = store_large(&cluster);
     store(&cluster, oid, b"newest");
     cluster.wait_level();
@@ -67,7 +67,7 @@ fn a_backup_waits_for_the_pack_that_removes_garbage_damaged_on_all_nodes() {
 
 #[test]
 fn a_sole_voter_packs_past_damaged_garbage_and_the_other_node_catches_up() {
-    let mut cluster = Builder::default().steady().witness().prefer(0).start();
+    let mut cluster = Builder::default().witness().prefer(0).start();
     cluster.wait_level();
     cluster.kill(1);
     let oid = store_large(&cluster);

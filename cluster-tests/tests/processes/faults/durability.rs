@@ -46,7 +46,7 @@ fn set_durability(cluster: &Cluster, master: usize, value: &str) {
 
 #[test]
 fn with_durability_all_commits_wait_for_a_frozen_slave() {
-    let mut cluster = Cluster::steady();
+    let mut cluster = Cluster::start();
     let master = cluster.wait_healthy().master.expect("there is a master");
     let master = cluster.index(&master);
     let (stopped, slave) = ((master + 1) % 3, (master + 2) % 3);
@@ -88,7 +88,7 @@ fn with_durability_all_commits_wait_for_a_frozen_slave() {
 
 #[test]
 fn with_durability_local_lost_commits_are_counted_named_and_kept() {
-    let mut cluster = Cluster::steady();
+    let mut cluster = Cluster::start();
     let master = cluster.wait_healthy().master.expect("there is a master");
     let master = cluster.index(&master);
     let slaves = [(master + 1) % 3, (master + 2) % 3];

@@ -10,7 +10,7 @@ use cluster_tests::status::Status;
 #[test]
 #[ignore = "the long run"]
 fn long_run_twenty_kills_lose_no_acknowledged_commit() {
-    let mut cluster = Builder::default().tls().start();
+    let mut cluster = Builder::default().shipped_timing().tls().start();
     let mut load = Load::start(&cluster, false);
     for round in 1..=20 {
         let master = cluster.master();
@@ -32,7 +32,7 @@ fn long_run_twenty_kills_lose_no_acknowledged_commit() {
 
 #[test]
 fn a_frozen_master_acknowledges_nothing() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Builder::default().shipped_timing().start();
     let mut load = Load::start(&cluster, true);
     for round in 0..6 {
         let Status { epoch, master, .. } = cluster.wait_healthy();
@@ -71,7 +71,7 @@ fn a_frozen_master_acknowledges_nothing() {
 /// because the answers to its heartbeats waited for the disks.
 #[test]
 fn nodes_with_slow_disks_replace_their_raft_leader() {
-    let mut cluster = Builder::default().slow_disks().start();
+    let mut cluster = Builder::default().shipped_timing().slow_disks().start();
     let leader =
         cluster.wait_for("a Raft leader", 20, |cluster| cluster.try_status().ok()?.raft_leader);
     let (lost, survivor) = (cluster.index(&leader), (cluster.index(&leader) + 1) % 3);
@@ -93,7 +93,7 @@ fn nodes_with_slow_disks_replace_their_raft_leader() {
 
 #[test]
 fn clients_do_not_notice_promotes() {
-    let cluster = Builder::default().tls().steady().start();
+    let cluster = Builder::default().tls().start();
     let mut load = Load::start(&cluster, true);
     for round in 0..6 {
         let master = cluster.master();
@@ -122,7 +122,7 @@ fn clients_do_not_notice_promotes() {
 #[test]
 #[ignore = "the long run"]
 fn long_run_killing_all_nodes_at_once_loses_no_acknowledged_commit() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Builder::default().shipped_timing().start();
     let load = Load::start(&cluster, false);
     let mut before = cluster.wait_healthy();
     for round in 0..3 {
@@ -144,7 +144,7 @@ fn long_run_killing_all_nodes_at_once_loses_no_acknowledged_commit() {
 
 #[test]
 fn a_node_without_a_majority_acknowledges_nothing() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Builder::default().shipped_timing().start();
     let load = Load::start(&cluster, true);
     let master = cluster.master();
     for i in (0..3).filter(|&i| i != master) {
@@ -210,7 +210,7 @@ fn a_damaged_file_is_recovered_from_the_other_nodes() {
 #[test]
 #[ignore = "the long run"]
 fn long_run_elections_do_not_waste_oids() {
-    let cluster = Cluster::steady();
+    let cluster = Cluster::start();
     let mut idle = Client::connect(cluster.nodes[0].durus).expect("connect");
     let root = idle.new_oids(10).expect("oids")[0];
     idle.store(root, b"root");

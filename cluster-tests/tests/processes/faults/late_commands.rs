@@ -13,7 +13,7 @@ const LATE_USER: &str = "latecomer";
 /// Starts a cluster whose master does not lead Raft. Returns it with the master and the Raft leader.
 fn apart() -> (Cluster, usize, usize) {
     // The Raft leader must stay as well, so the nodes wait 5 s for it too.
-    let cluster = Builder::default().lines().steady().set("timing.raft_election_ticks=200").start();
+    let cluster = Builder::default().lines().set("timing.raft_election_ticks=200").start();
     let who = |cluster: &Cluster| {
         let status = cluster.wait_healthy();
         let of = |name: Option<String>| cluster.index(&name.expect("the status names the node"));

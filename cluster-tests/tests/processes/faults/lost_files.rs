@@ -123,7 +123,7 @@ fn clients() -> [Place; 4] {
 }
 
 fn begin(name: &str, seed: u64) -> Fixture {
-    let fixture = Fixture::start(name, Builder::default(), &clients(), seed);
+    let fixture = Fixture::start(name, Builder::default().shipped_timing(), &clients(), seed);
     // The pack creates a base with objects, and an older file beside it.
     fixture.cluster.ctl(&["pack", "--wait"]).done();
     wait_linked(&fixture.cluster, 2);

@@ -257,7 +257,8 @@ fn slow_down(fixture: &mut Fixture, whom: Whom, ms: u64) {
 
 #[test]
 fn killed_nodes_lose_no_acknowledged_commit() {
-    let mut fixture = Fixture::start("killed", Builder::default(), &everywhere(), 1);
+    let mut fixture =
+        Fixture::start("killed", Builder::default().shipped_timing(), &everywhere(), 1);
     for (whom, down_ms_max) in
         [(Whom::Master, 600), (Whom::Slave, 600), (Whom::Leader, 1), (Whom::Master, 1)]
     {
@@ -275,7 +276,8 @@ fn killed_nodes_lose_no_acknowledged_commit() {
 #[test]
 #[ignore = "the long run"]
 fn long_run_frozen_nodes_lose_no_acknowledged_commit() {
-    let mut fixture = Fixture::start("frozen", Builder::default(), &everywhere(), 2);
+    let mut fixture =
+        Fixture::start("frozen", Builder::default().shipped_timing(), &everywhere(), 2);
     // The third freeze is shorter than any timeout for a silent node.
     for (whom, ms) in
         [(Whom::Master, 3000), (Whom::Slave, 1500), (Whom::Master, 200), (Whom::Master, 800)]
@@ -291,7 +293,7 @@ fn long_run_frozen_nodes_lose_no_acknowledged_commit() {
 #[test]
 fn cut_off() {
     let Some(net) = network("cut off", 3) else { return };
-    let builder = Builder::default().network(net);
+    let builder = Builder::default().shipped_timing().network(net);
     let mut fixture = Fixture::start("cut off", builder, &in_a_network(), 3);
     for kind in CUTS {
         fixture.pause(200, 600);
@@ -333,7 +335,8 @@ fn works_without(fixture: &mut Fixture, proxy: &Proxy, node: usize) {
 #[test]
 #[ignore = "the long run"]
 fn long_run_no_client_of_a_proxy_notices_that_its_node_is_killed_frozen_or_drained() {
-    let (mut fixture, [proxy, _other]) = behind_proxies("proxy's node", Builder::default(), 21);
+    let (mut fixture, [proxy, _other]) =
+        behind_proxies("proxy's node", Builder::default().shipped_timing(), 21);
     for as_master in [false, true] {
         let node = target(&mut fixture, &proxy, as_master);
         fixture.cluster.kill(node);
@@ -361,8 +364,11 @@ fn long_run_no_client_of_a_proxy_notices_that_its_node_is_killed_frozen_or_drain
 #[ignore = "the long run"]
 fn long_run_no_client_of_a_proxy_notices_that_its_node_is_cut_off() {
     let Some(net) = network("proxy's node cut off", 22) else { return };
-    let (mut fixture, [proxy, _other]) =
-        behind_proxies("proxy's node cut off", Builder::default().network(net), 22);
+    let (mut fixture, [proxy, _other]) = behind_proxies(
+        "proxy's node cut off",
+        Builder::default().shipped_timing().network(net),
+        22,
+    );
     for kind in 0..5 {
         let node = target(&mut fixture, &proxy, kind < 2);
         let (net, others) = (fixture.cluster.net(), [(node + 1) % 3, (node + 2) % 3, OUTSIDE]);
@@ -382,7 +388,7 @@ fn long_run_no_client_of_a_proxy_notices_that_its_node_is_cut_off() {
 #[ignore = "the long run"]
 fn long_run_lossy_and_slow_network() {
     let Some(net) = network("lossy and slow network", 4) else { return };
-    let builder = Builder::default().network(net);
+    let builder = Builder::default().shipped_timing().network(net);
     let mut fixture = Fixture::start("lossy and slow network", builder, &in_a_network(), 4);
     for (loss_permille, delay_ms) in [(0, (40, 60)), (300, (0, 2)), (300, (30, 70))] {
         fixture.pause(200, 500);
@@ -396,7 +402,7 @@ fn full_disk() {
     if !small_disks("full disk") {
         return;
     }
-    let builder = Builder::default().small_disks_mib(SMALL_DISK_MIB);
+    let builder = Builder::default().shipped_timing().small_disks_mib(SMALL_DISK_MIB);
     let mut fixture = Fixture::start("full disk", builder, &everywhere(), 5);
     for whom in [Whom::Slave, Whom::Master] {
         fixture.pause(200, 600);
@@ -411,7 +417,7 @@ fn full_disk() {
 #[test]
 #[ignore = "the long run"]
 fn long_run_slow_disk() {
-    let builder = Builder::default().slow_disks();
+    let builder = Builder::default().shipped_timing().slow_disks();
     let mut fixture = Fixture::start("slow disk", builder, &everywhere(), 6);
     for (whom, ms) in [
         (Whom::Slave, 300),
@@ -435,7 +441,11 @@ fn soak() {
     if !small_disks("soak") {
         return;
     }
-    let builder = Builder::default().network(net).small_disks_mib(SOAK_DISK_MIB).slow_disks();
+    let builder = Builder::default()
+        .shipped_timing()
+        .network(net)
+        .small_disks_mib(SOAK_DISK_MIB)
+        .slow_disks();
     let mut fixture = Fixture::start("soak", builder, &in_a_network(), 7);
     let end = Instant::now() + Duration::from_secs(minutes * 60);
     while Instant::now() < end {

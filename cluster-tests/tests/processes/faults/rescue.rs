@@ -47,7 +47,7 @@ fn let_in(cluster: &mut Cluster, i: usize, asked: usize) {
 
 #[test]
 fn a_cluster_continues_on_the_last_disk_and_old_nodes_do_no_harm() {
-    let mut cluster = Cluster::steady();
+    let mut cluster = Cluster::start();
     let master = cluster.master();
     let (last, lost, old) = ((master + 1) % 3, master, (master + 2) % 3);
     add(cluster.nodes[last].durus, 1);
@@ -225,7 +225,7 @@ fn nodes_without_tls_and_frozen_ones_are_not_lost() {
 /// The name is short, since it is part of the path of a socket.
 #[test]
 fn running_nodes_need_no_rescue() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Builder::default().shipped_timing().start();
     add(cluster.nodes[0].durus, 1);
     cluster.wait_level();
     let suggests_rescue = |next: &[String]| next.iter().any(|line| line.contains("ctl rescue"));
@@ -256,7 +256,7 @@ fn running_nodes_need_no_rescue() {
 
 #[test]
 fn the_directory_of_a_removed_member_is_neither_suggested_nor_accepted() {
-    let mut cluster = Cluster::steady();
+    let mut cluster = Cluster::start();
     let master = cluster.master();
     let removed = (master + 1) % 3;
     add(cluster.nodes[master].durus, 1);

@@ -99,7 +99,7 @@ fn long_run_damaged_blocks_and_cut_files_are_repaired_under_stock_clients() {
 
 /// Damages files of running nodes in six rounds, and checks that the nodes repair them.
 fn heals(name: &str, seed: u64, what: &[Damage]) {
-    let mut fixture = Fixture::start(name, Builder::default().steady(), &everywhere(), seed);
+    let mut fixture = Fixture::start(name, Builder::default(), &everywhere(), seed);
     let mut damaged = Vec::new();
     let mut loads = 0;
     for round in 0..6 {
@@ -180,7 +180,7 @@ fn record_at(file: &Path, from: usize) -> u64 {
 /// complete valid file. Each damaged node must repair its base from the other two, and nothing may be lost.
 #[test]
 fn two_damaged_bases_are_repaired_with_an_outdated_third_file() {
-    let mut cluster = Cluster::steady();
+    let mut cluster = Cluster::start();
     let master = cluster.master();
     let (slave, old) = ((master + 1) % 3, (master + 2) % 3);
     let mut client = Client::connect(cluster.nodes[master].durus).expect("connect");

@@ -96,7 +96,7 @@ fn check_works(cluster: &Cluster, nodes: &[usize], texts: &str) {
 
 #[test]
 fn running_nodes_and_their_proxy_go_on_with_the_last_sound_version() {
-    let mut cluster = Cluster::steady();
+    let mut cluster = Cluster::start();
     client(cluster.nodes[0].durus, FILL);
     let proxy = Proxy::start(&cluster, &[]);
     assert_eq!(client(proxy.address, SHOW), "AFTER NEWEST ONLY");

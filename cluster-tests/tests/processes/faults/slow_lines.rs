@@ -52,7 +52,7 @@ fn epoch(cluster: &Cluster) -> u64 {
 
 /// Kills the master when only its own disk has a large transaction, and restarts it at once.
 fn killed_with_much_to_send(mib: u64, bytes_per_s: u64, others_up: bool) {
-    let mut cluster = Builder::default().lines().start();
+    let mut cluster = Builder::default().shipped_timing().lines().start();
     let oid = objects(&cluster, 1)[0];
     cluster.wait_level();
     let master = cluster.master();
@@ -122,7 +122,7 @@ fn long_run_a_transfer_on_a_very_slow_line_causes_no_elections() {
 #[test]
 #[ignore = "the long run"]
 fn long_run_a_promote_updates_its_target_before_commits_wait() {
-    let cluster = Builder::default().steady().lines().start();
+    let cluster = Builder::default().lines().start();
     let oids = objects(&cluster, 3);
     cluster.wait_level();
     let master = cluster.master();
@@ -168,7 +168,7 @@ fn long_run_a_promote_updates_its_target_before_commits_wait() {
 #[test]
 #[ignore = "the long run"]
 fn long_run_a_promote_to_a_node_that_does_not_catch_up_is_cancelled() {
-    let cluster = Builder::default().steady().lines().start();
+    let cluster = Builder::default().lines().start();
     let oids = objects(&cluster, 1);
     cluster.wait_level();
     let master = cluster.master();

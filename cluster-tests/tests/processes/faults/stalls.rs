@@ -20,7 +20,8 @@ const STORE_LARGE: &str = "import os; root['large'] = Dict(n=os.urandom(3000))";
 /// Three nodes, a proxy on a fourth host, and a client of that proxy.
 fn in_a_network() -> Option<(Cluster, Proxy, StockClient)> {
     let skip = |why| print(&format!("SKIPPED: stalls: no network namespaces: {why}"));
-    let cluster = Builder::default().network(Net::make(4, 1).map_err(skip).ok()?).start();
+    let cluster =
+        Builder::default().shipped_timing().network(Net::make(4, 1).map_err(skip).ok()?).start();
     let proxy = Proxy::start(&cluster, &[]);
     let mut client = StockClient::connect_on(&cluster.host(usize::MAX), proxy.address);
     client.commit(STORE_LARGE);
@@ -100,7 +101,7 @@ fn long_run_a_proxy_whose_link_drops_large_packets_is_not_ready() {
 #[test]
 #[ignore = "the long run"]
 fn long_run_an_interrupted_pack_is_patient_and_says_when_that_does_not_help() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Builder::default().shipped_timing().start();
     let mut client = StockClient::connect(cluster.nodes[0].durus);
     client.commit("import os; root['large'] = [Dict(n=os.urandom(100_000)) for _ in range(20)]");
     cluster.ctl(&["config", "set", "pack.rate", "10KB"]).done();

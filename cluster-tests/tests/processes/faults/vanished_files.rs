@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use cluster_tests::client::Client;
-use cluster_tests::cluster::Builder;
+use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::fixture::{Fixture, Place, print};
 
 use crate::packs::pack::wait_linked;
@@ -256,7 +256,7 @@ fn long_run_files_removed_under_all_nodes_are_restored_without_loss() {
 /// Nothing reads the lost part, and the next commit gives the file its old length again.
 #[test]
 fn a_truncated_file_is_repaired_although_nothing_reads_it() {
-    let cluster = Builder::default().steady().start();
+    let cluster = Cluster::start();
     let mut client = Client::connect(cluster.nodes[0].durus).unwrap();
     client.new_oids(1).unwrap();
     let mut commit = || client.store(0, &[7; 20_000]);

@@ -47,7 +47,7 @@ pub fn rescue(cluster: &mut Cluster, survivor: usize) {
 
 /// Kills the master, lets `harm` do something to it, and starts it. The way back must take that many commands.
 fn master_comes_back(name: &str, commands: usize, harm: impl FnOnce(&mut Fixture, usize)) {
-    let mut fixture = under_load(name, Builder::default(), 3, false);
+    let mut fixture = under_load(name, Builder::default().shipped_timing(), 3, false);
     let (master, [other, _]) = fixture.slaves();
     fixture.harm(master);
     fixture.cluster.kill(master);
@@ -75,7 +75,7 @@ const RAFT_LOG: [&str; 2] = ["raft-a.log", "raft-b.log"];
 #[test]
 #[ignore = "the long run"]
 fn long_run_any_of_its_files_are_lost() {
-    let mut fixture = under_load("lost files", Builder::default(), 3, false);
+    let mut fixture = under_load("lost files", Builder::default().shipped_timing(), 3, false);
     for row in 0..16 {
         let (master, [other, _]) = fixture.slaves();
         fixture.harm(master);

@@ -14,7 +14,7 @@ fn wait_alone(cluster: &Cluster, alone: usize) {
 
 #[test]
 fn any_one_node_can_be_lost_while_clients_commit_and_pack() {
-    let mut fixture = under_load("witness", Builder::default().witness().steady(), 2, true);
+    let mut fixture = under_load("witness", Builder::default().witness(), 2, true);
     assert_eq!(fixture.cluster.wait_healthy().survives_failures, 1);
     let refused = fixture.cluster.ctl(&["member", "remove", "n3"]);
     assert!(refused.stderr.contains("without n3 it survives no failure"), "{refused:?}");
@@ -53,7 +53,7 @@ fn any_one_node_can_be_lost_while_clients_commit_and_pack() {
 /// The slave and the witness are a majority in Raft, but the slave lacks a commit.
 #[test]
 fn a_dropped_voter_is_not_elected_unless_the_loss_is_accepted() {
-    let mut cluster = Builder::default().witness().start();
+    let mut cluster = Builder::default().shipped_timing().witness().start();
     let master = cluster.master();
     let slave = 1 - master;
     commit(&cluster, master, b"on both");
@@ -86,7 +86,7 @@ fn a_dropped_voter_is_not_elected_unless_the_loss_is_accepted() {
 /// (Regression: the slave was elected alone, and the master cut the commit off when it came back.)
 #[test]
 fn the_witness_remembers_what_a_rolled_back_disk_has_forgotten() {
-    let mut cluster = Builder::default().witness().steady().start();
+    let mut cluster = Builder::default().witness().start();
     let master = cluster.master();
     let slave = 1 - master;
     commit(&cluster, master, b"old");
@@ -157,7 +157,7 @@ fn what_was_given_up_is_kept_if_its_disk_returns() {
 /// (Regressions: the learner's commits were given up, and a suspended master went on beside the new one.)
 #[test]
 fn no_loss_is_accepted_while_a_learner_has_more_or_the_master_may_run() {
-    let mut cluster = Builder::default().witness().spares(1).steady().start();
+    let mut cluster = Builder::default().witness().spares(1).start();
     let master = cluster.master();
     let slave = 1 - master;
     cluster.launch(3);
@@ -189,7 +189,7 @@ fn no_loss_is_accepted_while_a_learner_has_more_or_the_master_may_run() {
 /// (Regression: nobody was elected, although the other node had everything.)
 #[test]
 fn with_durability_all_the_other_node_is_elected_when_the_disk_of_the_master_is_replaced() {
-    let mut cluster = Builder::default().witness().start();
+    let mut cluster = Builder::default().shipped_timing().witness().start();
     cluster.ctl(&["config", "set", "durability", "all"]).done();
     for all_restart in [false, true] {
         let master = cluster.master();

@@ -40,7 +40,7 @@ pub fn has_commits(cluster: &Cluster, i: usize, data: &[u8]) {
 
 #[test]
 fn advice_starts_a_node_that_does_not_answer() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Builder::default().shipped_timing().start();
     let (master, slave, other) = roles(&cluster);
     let name = cluster.nodes[slave].name.clone();
 
@@ -75,7 +75,7 @@ fn advice_starts_a_node_that_does_not_answer() {
 #[test]
 #[ignore = "the long run"]
 fn long_run_a_broken_network_is_named_and_no_node_is_to_be_killed() {
-    let cluster = Builder::default().lines().prefer(0).start();
+    let cluster = Builder::default().shipped_timing().lines().prefer(0).start();
     if cluster.master() != 0 {
         cluster.ctl(&["promote", "n1"]).done();
         cluster.wait_healthy();
@@ -100,7 +100,7 @@ fn long_run_a_broken_network_is_named_and_no_node_is_to_be_killed() {
 
 #[test]
 fn advice_resumes_elections_and_commits() {
-    let mut cluster = Cluster::steady();
+    let mut cluster = Cluster::start();
     let (master, slave, other) = roles(&cluster);
 
     cluster.ctl(&["pause"]).done();
@@ -130,7 +130,7 @@ fn advice_resumes_elections_and_commits() {
 
 #[test]
 fn advice_shows_packs_and_kept_files() {
-    let mut cluster = Cluster::steady();
+    let mut cluster = Cluster::start();
     let (master, slave, other) = roles(&cluster);
     has_commits(&cluster, master, &vec![7; LARGE]);
     cluster.ctl(&["config", "set", "pack.rate", SLOW_PACK]).done();
@@ -161,7 +161,7 @@ fn advice_shows_packs_and_kept_files() {
 
 #[test]
 fn advice_promotes_the_preferred_node() {
-    let cluster = Builder::default().steady().prefer(1).start();
+    let cluster = Builder::default().prefer(1).start();
     if cluster.master() == 1 {
         cluster.ctl(&["promote", "n1"]).done();
     }
@@ -174,7 +174,7 @@ fn advice_promotes_the_preferred_node() {
 
 #[test]
 fn advice_restores_lost_files() {
-    let mut cluster = Cluster::steady();
+    let mut cluster = Cluster::start();
     let (master, slave, other) = roles(&cluster);
     has_commits(&cluster, master, b"something");
     cluster.wait_level();

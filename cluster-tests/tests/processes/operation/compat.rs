@@ -63,7 +63,7 @@ fn surface(program: &Path) -> BTreeSet<String> {
         });
         lines.extend(flags.map(|flag| format!("flag {} {flag}", words.join(" "))));
     }
-    let cluster = Builder::default().steady().binary(program).prefer(0).start();
+    let cluster = Builder::default().binary(program).prefer(0).start();
     has_commits(&cluster, 0, b"root");
     done(program, &cluster, "ctl pack --wait");
     cluster.wait_level();
@@ -192,7 +192,7 @@ fn long_run_what_release_0_2_has_stored_opens_whole() {
 fn opens_whole(stored_by: (&str, &str)) {
     let Some(old) = release(stored_by) else { return print(SKIPPED) };
     let new = packmaster();
-    let mut cluster = Builder::default().steady().binary(&old).start();
+    let mut cluster = Builder::default().binary(&old).start();
     let replicate =
         format!("replicate -s node:{} -d replica --archive archive", cluster.nodes[0].peer);
     for (data, pack) in [(&b"before the pack"[..], true), (b"after the pack", false)] {

@@ -23,7 +23,6 @@ fn a_command_learns_of_events_while_another_one_hangs() {
     let mut cluster = Builder::default()
         .set(&format!("hook.hangs={{{on}, command=['sleep','100'], timeout='1h'}}"))
         .set(&format!("hook.writes={{{on}, command=['sh','-c','{script}']}}"))
-        .steady()
         .start();
     let next = (cluster.master() + 1) % 3;
     let name = cluster.nodes[next].name.clone();

@@ -126,7 +126,7 @@ fn a_large_object_is_not_taken_for_garbage() {
 /// The log said CRIT, and told the operator to stop the node.
 #[test]
 fn a_rollback_that_heals_itself_is_a_warning() {
-    let mut cluster = Builder::default().prefer(0).steady().start();
+    let mut cluster = Builder::default().prefer(0).start();
     let data = cluster.nodes[2].data.display().to_string();
     cluster.kill(2);
     cluster.type_line(&format!("cp -a {data} {data}.old")).done();
@@ -151,7 +151,7 @@ fn a_rollback_that_heals_itself_is_a_warning() {
 
 #[test]
 fn a_failed_pack_says_why_and_what_to_do() {
-    let cluster = Cluster::steady();
+    let cluster = Cluster::start();
     store(&mut connect(&cluster, 0), b"a root");
     let in_each_directory = |line: &str| {
         for node in &cluster.nodes {

@@ -22,7 +22,7 @@ fn wait_for_master(cluster: &Cluster, i: usize) {
 
 #[test]
 fn a_master_is_drained_while_stock_clients_commit() {
-    let mut cluster = Cluster::steady();
+    let mut cluster = Cluster::start();
     let load = Load::start(&cluster, false);
     let old = cluster.master();
     let name = cluster.nodes[old].name.clone();
@@ -49,7 +49,7 @@ fn a_master_is_drained_while_stock_clients_commit() {
 
 #[test]
 fn a_drained_node_serves_if_no_other_can() {
-    let mut cluster = Builder::default().witness().steady().start();
+    let mut cluster = Builder::default().witness().start();
     cluster.ctl(&["drain", "n1"]).done();
     assert_eq!(cluster.ctl(&["drain", "n2"]).code, Some(1));
     cluster.wait_healthy();
@@ -63,7 +63,7 @@ fn a_drained_node_serves_if_no_other_can() {
 
 #[test]
 fn a_paused_master_is_replaced_when_its_pause_ends() {
-    let mut cluster = Cluster::steady();
+    let mut cluster = Cluster::start();
     let old = cluster.master();
     let (name, other) = (cluster.nodes[old].name.clone(), (old + 1) % 3);
     cluster.ctl_on(other, &["pause", "--node", &name]).done();
@@ -86,7 +86,7 @@ fn a_paused_master_is_replaced_when_its_pause_ends() {
 
 #[test]
 fn a_scheduled_promote_is_kept_by_the_cluster() {
-    let mut cluster = Cluster::steady();
+    let mut cluster = Cluster::start();
     let refused = cluster.ctl(&["promote", "n2", "--at", "2020-01-01 03:00"]);
     assert!(refused.stderr.contains("has passed"), "{refused:?}");
     cluster.ctl(&["promote", "n2", "--at", "1h"]).done();

@@ -87,7 +87,7 @@ fn a_failing_archive_shows_everywhere_until_it_works_again() {
 
 #[test]
 fn an_idle_proxy_of_a_master_without_a_majority_is_not_ready_and_is_named() {
-    let mut cluster = Cluster::steady();
+    let mut cluster = Cluster::start();
     let proxy = Proxy::start(&cluster, &["--set", "name=web1"]);
     let master = cluster.master();
     let slaves = [(master + 1) % 3, (master + 2) % 3];

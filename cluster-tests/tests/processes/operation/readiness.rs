@@ -39,7 +39,7 @@ fn wait_for_text(cluster: &Cluster, systemd: &UnixDatagram, begins: &str) {
 
 #[test]
 fn a_master_without_its_majority_says_no_until_that_is_back() {
-    let mut cluster = Builder::default().nodes(2).prefer(0).prepare();
+    let mut cluster = Builder::default().shipped_timing().nodes(2).prefer(0).prepare();
     let dir = tempfile::tempdir().unwrap();
     let socket = dir.path().join("notify");
     let systemd = UnixDatagram::bind(&socket).unwrap();

@@ -25,7 +25,7 @@ fn commit(cluster: &Cluster, node: usize, times: usize) {
 #[test]
 fn a_real_kill_replays_after_the_ring_has_wrapped_twice() {
     let mut cluster =
-        Builder::default().set("limits.recording_bytes_max=2097152").prefer(0).steady().start();
+        Builder::default().set("limits.recording_bytes_max=2097152").prefer(0).start();
     let first_and_last = |cluster: &Cluster| {
         let trace =
             typed(cluster, "rm -f n2.rec; packmaster ctl record n2 && packmaster replay n2.rec");
@@ -82,7 +82,7 @@ fn a_real_kill_replays_after_the_ring_has_wrapped_twice() {
 
 #[test]
 fn forecasts_come_true() {
-    let mut cluster = Builder::default().prefer(0).steady().start();
+    let mut cluster = Builder::default().prefer(0).start();
     let forecast = |cluster: &Cluster, event: &str| -> Value {
         serde_json::from_str(&typed(
             cluster,

@@ -21,7 +21,7 @@ fn node_of(cluster: &Cluster, asked: usize, node: usize) -> Value {
 
 #[test]
 fn the_clients_of_a_proxy_are_counted_once() {
-    let cluster = Cluster::steady();
+    let cluster = Cluster::start();
     let proxy = Proxy::start(&cluster, &[]);
     let mut client = Client::connect(proxy.address).unwrap();
     client.load(0).unwrap();
@@ -65,7 +65,7 @@ fn the_clients_of_a_proxy_are_counted_once() {
 
 #[test]
 fn the_lag_is_the_age_of_the_oldest_missing_commit() {
-    let mut cluster = Builder::default().steady().prefer(0).start();
+    let mut cluster = Builder::default().prefer(0).start();
     cluster
         .ctl(&["member", "set", "n3", "--role", "learner", "--force", "--reason", "test", "--wait"])
         .done();

@@ -65,7 +65,6 @@ fn sorted(values: &[Value], key: &str) -> String {
 fn one_id_follows_a_commit_and_an_election_through_logs_and_traces() {
     let (url, spans) = collector();
     let mut cluster = Builder::default()
-        .steady()
         .set(&format!("log.otlp_endpoint={url}"))
         .set("log.otlp_commits_one_in=1")
         .set("log.level=info")

@@ -5,11 +5,11 @@ use std::process::Command;
 
 use cluster_tests::binary::packmaster;
 use cluster_tests::client::{Busy, Client, record};
-use cluster_tests::cluster::Cluster;
+use cluster_tests::cluster::{Builder, Cluster};
 
 #[test]
 fn top_names_the_client_and_the_object_of_conflicts() {
-    let cluster = Cluster::steady();
+    let cluster = Cluster::start();
     let [mut writer, mut loser] = [1, 2].map(|i| Client::connect(cluster.nodes[i].durus).unwrap());
     let from = loser.address().to_string();
     let root = [(0, record(0, b"\x80\x02cshop\nStock\n.", &[]))];
@@ -42,7 +42,7 @@ fn top_names_the_client_and_the_object_of_conflicts() {
 
 #[test]
 fn the_history_is_followed_through_a_failover() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Builder::default().shipped_timing().start();
     let decisions = |since| {
         cluster.ctl(&["history", "--since", since]).json()["decisions"].as_array().unwrap().len()
     };

@@ -73,7 +73,8 @@ fn long_run_a_cluster_under_load_is_upgraded_and_downgraded() {
     };
     let new = packmaster();
     let places = [0, 1, 2].map(|i| Place { host: i, nodes: vec![i, (i + 1) % 3], packs: false });
-    let mut fixture = Fixture::start("upgrade", Builder::default().binary(&old), &places, 1);
+    let mut fixture =
+        Fixture::start("upgrade", Builder::default().shipped_timing().binary(&old), &places, 1);
     // Their clients must keep their connections through all of it.
     let proxies = [&old, &new].map(|it| Proxy::launch(&fixture.cluster, Command::new(it), &[]));
     for proxy in &proxies {

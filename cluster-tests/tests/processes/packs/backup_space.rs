@@ -139,7 +139,7 @@ fn long_run_a_refusal_reaches_the_status_through_a_node_of_the_previous_release(
     let Some(old) = release(PREVIOUS).filter(|_| small_disks("a refusal and an old node")) else {
         return print("SKIPPED: a refusal and an old node: this checkout lacks the release");
     };
-    let mut cluster = Builder::default().steady().binary(&old).start();
+    let mut cluster = Builder::default().binary(&old).start();
     commit(&cluster, 2, 1 << 20);
     for node in [1, 2] {
         cluster.terminate(node);

@@ -60,7 +60,7 @@ fn full_disks_stop_commits_but_not_reads_failovers_or_restarts() {
 }
 
 pub fn check_reads_failovers_and_restarts(builder: Builder) {
-    let mut cluster = builder.small_disks_mib(DISK_MIB).steady().start();
+    let mut cluster = builder.small_disks_mib(DISK_MIB).start();
     StockClient::connect(cluster.nodes[0].durus).commit("root['n'] = 1");
     let proxy = Proxy::start(&cluster, &[]);
     fill_all(&cluster);
@@ -125,7 +125,7 @@ fn a_master_with_a_full_disk_hands_over_and_sends_its_clients_away_when_it_lacks
 }
 
 pub fn check_one_full_disk(builder: Builder) {
-    let mut cluster = builder.small_disks_mib(DISK_MIB).steady().start();
+    let mut cluster = builder.small_disks_mib(DISK_MIB).start();
     let full = cluster.master();
     let other = cluster.nodes[(full + 1) % 3].durus;
     let mut client = StockClient::connect(other);

@@ -173,7 +173,7 @@ fn a_master_whose_disk_is_nearly_full_stays_until_the_pack_has_ended() {
     if !small_disks("low space") {
         return;
     }
-    let cluster = Builder::default().steady().small_disks_mib(DISK_MIB).start();
+    let cluster = Builder::default().small_disks_mib(DISK_MIB).start();
     let master = cluster.master();
     let name = cluster.nodes[master].name.clone();
     make_garbage(&cluster, 1, 50);
@@ -202,7 +202,7 @@ fn one_small_disk_starts_a_pack_while_another_voter_is_down() {
     if !small_disks("low space") {
         return;
     }
-    let mut cluster = Builder::default().steady().small_disks_mib(2 * DISK_MIB).start();
+    let mut cluster = Builder::default().small_disks_mib(2 * DISK_MIB).start();
     let master = cluster.master();
     let small = (master + 1) % 3;
     let down = (master + 2) % 3;

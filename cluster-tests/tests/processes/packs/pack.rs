@@ -58,7 +58,7 @@ fn hex(bytes: &[u8]) -> String {
 
 #[test]
 fn a_pack_writes_the_same_base_as_stock_durus() {
-    let cluster = Cluster::steady();
+    let cluster = Cluster::start();
     let made = garbage(&cluster, 0, GARBAGE);
     let before = dump(&cluster, 1);
     assert_eq!(generation(&cluster.wait_level()), 1);
@@ -104,7 +104,7 @@ fn a_pack_writes_the_same_base_as_stock_durus() {
 
 #[test]
 fn packs_under_load_disconnect_no_client() {
-    let cluster = Cluster::steady();
+    let cluster = Cluster::start();
     let made = garbage(&cluster, 0, GARBAGE);
     let load = Load::start(&cluster, true);
     for number in 2..4 {
@@ -129,7 +129,7 @@ fn packs_under_load_disconnect_no_client() {
 #[test]
 #[ignore = "the long run"]
 fn long_run_a_master_that_hands_over_builds_afterwards() {
-    let cluster = Cluster::steady();
+    let cluster = Cluster::start();
     let made = garbage(&cluster, 0, GARBAGE);
     let load = Load::start(&cluster, true);
     cluster.ctl(&["config", "set", "pack.master", "hand_over"]).done();
@@ -164,7 +164,7 @@ fn long_run_a_master_that_hands_over_builds_afterwards() {
 #[test]
 #[ignore = "the long run"]
 fn long_run_a_node_that_was_down_builds_the_new_generation_itself() {
-    let mut cluster = Cluster::steady();
+    let mut cluster = Cluster::start();
     let made = garbage(&cluster, 0, GARBAGE);
     let mut before = cluster.wait_level();
     // First the node misses nothing before the cut, then something.
@@ -210,7 +210,7 @@ fn load_some(cluster: &Cluster, node: usize) {
 #[test]
 #[ignore = "the long run"]
 fn long_run_a_pack_completes_although_the_master_is_killed() {
-    let mut cluster = Builder::default().tls().steady().start();
+    let mut cluster = Builder::default().tls().start();
     let made = garbage(&cluster, 0, GARBAGE);
     let load = Load::start(&cluster, false);
     for number in 2..5 {
@@ -233,7 +233,7 @@ fn long_run_a_pack_completes_although_the_master_is_killed() {
 #[test]
 #[ignore = "the long run"]
 fn long_run_a_client_can_start_a_pack() {
-    let cluster = Cluster::steady();
+    let cluster = Cluster::start();
     let made = garbage(&cluster, 0, GARBAGE);
     let slave = (cluster.master() + 1) % 3;
     let mut client =
@@ -257,7 +257,7 @@ fn a_pack_starts_by_itself_when_there_is_enough_garbage() {
     // The automatic pack begins amid the commits and keeps most of them. Beside other tests its low priority gives it
     // a hundredth of a processor.
     const SMALL: &[&str] = &["--objects", "50", "--size", "1000", "--rounds", "9"];
-    let cluster = Cluster::steady();
+    let cluster = Cluster::start();
     cluster.ctl(&["config", "set", "pack.min_distance", "0s"]).done();
     cluster.ctl(&["config", "set", "pack.garbage_share", "50"]).done();
     garbage(&cluster, 0, SMALL);
@@ -299,7 +299,7 @@ fn files(cluster: &Cluster, begin: &str) -> Vec<String> {
 /// The pack is cancelled in the middle of a build that would take minutes.
 #[test]
 fn a_cancelled_pack_leaves_no_files() {
-    let cluster = Cluster::steady();
+    let cluster = Cluster::start();
     let made = garbage(&cluster, 0, GARBAGE);
     cluster.ctl(&["config", "set", "pack.rate", "3MB"]).done();
     cluster.ctl(&["pack"]).done();
@@ -329,7 +329,7 @@ fn a_cancelled_pack_leaves_no_files() {
 #[test]
 #[ignore = "the long run"]
 fn long_run_a_member_that_is_down_does_not_lift_the_limit_for_old_generations() {
-    let mut cluster = Cluster::steady();
+    let mut cluster = Cluster::start();
     let away = (cluster.master() + 1) % 3;
     let at_work = (away + 1) % 3;
     cluster.ctl(&["config", "set", "keep.bytes", "1"]).done();
@@ -361,7 +361,7 @@ fn long_run_a_member_that_is_down_does_not_lift_the_limit_for_old_generations() 
 #[test]
 #[ignore = "the long run"]
 fn long_run_old_generations_are_kept_for_a_member_that_is_down() {
-    let mut cluster = Cluster::steady();
+    let mut cluster = Cluster::start();
     garbage(&cluster, 0, GARBAGE);
     let away = (cluster.master() + 1) % 3;
     let name = cluster.nodes[away].name.clone();

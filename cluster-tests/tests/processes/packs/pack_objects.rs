@@ -23,7 +23,7 @@ fn both(case: &str) -> (Value, Value) {
     let server = stock::Server::start(&dir.path().join("stock.durus"), ports.port(0));
     let theirs = play(case, &server.address.port().to_string());
     drop(server);
-    let cluster = Cluster::steady();
+    let cluster = Cluster::start();
     let ours = play(case, &cluster.durus_ports(&[0, 1, 2]));
     cluster.wait_level();
     cluster.finish();
@@ -85,7 +85,7 @@ fn no_removed_oid_is_reused_before_every_client_was_told() {
 #[test]
 #[ignore = "the long run"]
 fn long_run_oids_stay_small_beside_idle_clients_of_nodes_and_a_proxy() {
-    let cluster = Cluster::steady();
+    let cluster = Cluster::start();
     let proxy = Proxy::start(&cluster, &[]);
     let ports = format!("{},{}", cluster.durus_ports(&[0, 1, 2]), proxy.address.port());
     let saw = play("idle_clients", &ports);

@@ -59,7 +59,7 @@ fn job_priorities(cluster: &Cluster, node: usize) -> Vec<i64> {
 #[ignore = "the long run"]
 fn long_run_a_short_slave_stops_no_pack_and_gives_up_its_outdated_file() {
     on_ext4_and_xfs("a short slave", |builder| {
-        let cluster = builder.small_disks_mib(DISK_MIB).steady().start();
+        let cluster = builder.small_disks_mib(DISK_MIB).start();
         let master = cluster.master();
         let short = (master + 1) % 3;
         set(&cluster, "pack.on_low_space", "off");
@@ -81,7 +81,7 @@ fn long_run_a_short_slave_stops_no_pack_and_gives_up_its_outdated_file() {
 #[ignore = "the long run"]
 fn long_run_a_master_without_room_hands_over_for_the_advised_pack() {
     on_ext4_and_xfs("a master without room", |builder| {
-        let cluster = builder.small_disks_mib(3 * DISK_MIB).steady().start();
+        let cluster = builder.small_disks_mib(3 * DISK_MIB).start();
         let master = cluster.master();
         set(&cluster, "pack.on_low_space", "off");
         let mut client = StockClient::connect(cluster.nodes[master].durus);
@@ -109,7 +109,7 @@ fn long_run_a_master_without_room_hands_over_for_the_advised_pack() {
 #[ignore = "the long run"]
 fn long_run_a_returning_node_fetches_no_garbage_and_gets_the_advised_pack() {
     on_ext4_and_xfs("a returning node", |builder| {
-        let mut cluster = builder.disks_mib(&[200, 200, 40]).steady().start();
+        let mut cluster = builder.disks_mib(&[200, 200, 40]).start();
         set(&cluster, "pack.on_low_space", "off");
         assert!(cluster.terminate(2).success());
         cluster.wait_missed(2);
@@ -129,7 +129,7 @@ fn long_run_a_returning_node_fetches_no_garbage_and_gets_the_advised_pack() {
 #[ignore = "the long run"]
 fn long_run_a_file_whose_orphans_do_not_fit_stays_until_the_advice_moves_it() {
     on_ext4_and_xfs("large orphans", |builder| {
-        let mut cluster = builder.small_disks_mib(2 * DISK_MIB).steady().start();
+        let mut cluster = builder.small_disks_mib(2 * DISK_MIB).start();
         let master = cluster.master();
         let others = [(master + 1) % 3, (master + 2) % 3];
         set(&cluster, "durability", "local");

@@ -62,7 +62,7 @@ fn long_run_a_master_whose_disk_root_has_filled_hands_over() {
 #[ignore = "the long run"]
 fn long_run_a_slave_whose_disk_root_has_filled_stays_up_beside_many_commits() {
     on_ext4_and_xfs("a slave that root has filled", |builder| {
-        let mut cluster = builder.small_disks_mib(DISK_MIB).steady().start();
+        let mut cluster = builder.small_disks_mib(DISK_MIB).start();
         let master = cluster.master();
         let full = (master + 1) % 3;
         let mut client = StockClient::connect(cluster.nodes[master].durus);
@@ -136,7 +136,7 @@ fn long_run_torn_ends_are_put_aside_on_a_full_disk() {
 #[ignore = "the long run"]
 fn long_run_a_former_master_cuts_its_file_back_on_a_full_disk() {
     on_ext4_and_xfs("an orphan on a full disk", |builder| {
-        let mut cluster = builder.small_disks_mib(DISK_MIB).steady().start();
+        let mut cluster = builder.small_disks_mib(DISK_MIB).start();
         let former = cluster.master();
         let slaves = [(former + 1) % 3, (former + 2) % 3];
         let mut client = StockClient::connect(cluster.nodes[former].durus);
@@ -178,7 +178,7 @@ fn space_bytes(cluster: &Cluster, node: usize) -> u64 {
 #[ignore = "the long run"]
 fn long_run_data_files_take_as_much_space_as_they_are_long() {
     on_ext4_and_xfs("the space of data files", |builder| {
-        let mut cluster = builder.small_disks_mib(400).steady().start();
+        let mut cluster = builder.small_disks_mib(400).start();
         cluster.ctl(&["config", "set", "keep.generations", "3"]).done();
         let at_first = [0, 1, 2].map(|node| space_bytes(&cluster, node));
         let check = |cluster: &Cluster, when: &str| {

@@ -27,7 +27,7 @@ fn start(objects: u64) -> Cluster {
     let dir = tempfile::tempdir().expect("create a directory for the import");
     let file = dir.path().join("site.durus");
     bigfile::write(&file, objects, OBJECT_BYTES).expect("write the import");
-    Builder::default().import(&file).set(SLOWLY).steady().start()
+    Builder::default().import(&file).set(SLOWLY).start()
 }
 
 /// A few small commits of objects that nothing refers to, so the root of the import stays as it is.

@@ -93,7 +93,8 @@ fn leftovers(cluster: &Cluster, current: u64) -> Vec<String> {
 #[test]
 #[ignore = "the long run"]
 fn long_run_ten_packs_in_a_row_complete_despite_kills() {
-    let mut fixture = Fixture::start("ten packs", Builder::default(), &places(), 8);
+    let mut fixture =
+        Fixture::start("ten packs", Builder::default().shipped_timing(), &places(), 8);
     let rate = |fixture: &Fixture, rate| {
         fixture.cluster.ctl(&["config", "set", "pack.rate", rate]).done();
     };

@@ -54,7 +54,7 @@ fn attack(builder: Builder, column: usize) {
     let small =
         ["clients", "transaction", "record"].map(|it| format!("limits.{it}_bytes_max=1MiB"));
     let builder = small.iter().fold(builder, |builder, limit| builder.set(limit));
-    let (mut cluster, described) = target(builder.steady(), &ports);
+    let (mut cluster, described) = target(builder, &ports);
     // One attacker takes the address of a member that is down.
     assert!(cluster.terminate(2).success());
     let found = python::run("attacks.py", &[&described.to_string()], 120);

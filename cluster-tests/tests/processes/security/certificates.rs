@@ -88,7 +88,7 @@ fn files_of_other_tools_are_taken_or_refused_in_words() {
 
 /// The cluster, and the command `packmaster cert` for its authority.
 fn with_authority(nodes: usize) -> (Cluster, Certificates, String) {
-    let mut cluster = Builder::default().steady().nodes(nodes).prefer(0).prepare();
+    let mut cluster = Builder::default().nodes(nodes).prefer(0).prepare();
     let dir = cluster.dir().join("certs");
     let authority = Certificates::make(&dir);
     cluster.certificate = Some(authority.issue(Role::Admin, "ann"));

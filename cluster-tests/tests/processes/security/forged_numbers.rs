@@ -77,7 +77,7 @@ fn restart_all(cluster: &mut Cluster) {
 
 #[test]
 fn forged_numbers_do_no_harm_and_their_sender_is_named() {
-    let mut cluster = Builder::default().lines().start();
+    let mut cluster = Builder::default().shipped_timing().lines().start();
     commit(&cluster, 0);
     let far = [(1u64 << 62) - 1, 1 << 63, u64::MAX, 1 << 40];
     for (round, number) in far.into_iter().enumerate() {
@@ -140,7 +140,7 @@ fn lose_raft_log(cluster: &Cluster, of: usize) {
 /// are running. They must not elect a leader without the setting. (Regression: they did.)
 #[test]
 fn losing_one_raft_log_loses_no_acknowledged_setting() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Builder::default().shipped_timing().start();
     let keep = cluster.master();
     let (lag, lose) = ((keep + 1) % 3, (keep + 2) % 3);
     cluster.stop(lag);

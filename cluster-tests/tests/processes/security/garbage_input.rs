@@ -176,7 +176,7 @@ fn send_all(cluster: &Cluster, node: &Node, to: SocketAddr, all: &[Nonsense], lo
 #[test]
 #[ignore = "the long run"]
 fn long_run_invalid_input_on_any_port_affects_no_other_client() {
-    let cluster = Builder::default().set("limits.command_max=3s").steady().start();
+    let cluster = Builder::default().set("limits.command_max=3s").start();
     let load = Load::start(&cluster, true);
     let before = cluster.wait_healthy();
     for (i, node) in cluster.nodes.iter().enumerate() {

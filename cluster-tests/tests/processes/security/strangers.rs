@@ -56,7 +56,7 @@ fn crowd(
 
 #[test]
 fn silent_connections_keep_nobody_out() {
-    let mut cluster = Cluster::steady();
+    let mut cluster = Cluster::start();
     let master = cluster.master();
     let (slave, other) = ((master + 1) % 3, (master + 2) % 3);
     let node = &cluster.nodes[slave];
@@ -96,7 +96,7 @@ fn silent_connections_keep_nobody_out() {
 /// copy displaced the real node every 20 ms, and the cluster committed at a tenth of its rate.)
 #[test]
 fn a_copy_of_a_node_does_not_displace_it_and_is_reported() {
-    let mut cluster = Cluster::steady();
+    let mut cluster = Cluster::start();
     let epoch = cluster.wait_healthy().epoch;
     let copied = (cluster.master() + 1) % 3;
     let (name, data) = (cluster.nodes[copied].name.clone(), cluster.nodes[copied].data.clone());

@@ -82,7 +82,7 @@ fn all(address: &str) -> f64 {
 #[test]
 fn counted_requests_match_the_data_of_cluster_and_stock_server() {
     permit::take();
-    let cluster = Cluster::steady();
+    let cluster = Cluster::start();
     let addresses: Vec<String> = cluster.nodes.iter().map(|node| node.durus.to_string()).collect();
     all(&addresses.join(","));
     // The file gets the counted transactions, and one that creates the objects.
