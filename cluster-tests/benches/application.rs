@@ -18,15 +18,14 @@ use cluster_tests::proxy::Proxy;
 use cluster_tests::{python, stock};
 use serde_json::{Value, json};
 
-use crate::support::Options;
 use crate::support::turns::in_turns;
+use crate::support::{Options, WORK_LIMIT};
 
 pub const PARTS: &[&str] = &["walk", "lookups", "inserts", "hot"];
 
 const ROUNDS: usize = 5;
 /// In the tree of the random lookups.
 const OBJECTS: u64 = 100_000;
-const PATIENCE_S: u64 = 3600;
 /// Until a proxy has moved to the best node.
 const SETTLED: Duration = Duration::from_millis(1500);
 
@@ -134,7 +133,7 @@ fn settled_proxy(cluster: &Cluster) -> Proxy {
 }
 
 fn application(args: &[&str]) -> Value {
-    python::run("application.py", args, PATIENCE_S)
+    python::run_within("application.py", args, WORK_LIMIT)
 }
 
 fn text(path: &Path) -> &str {

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cluster_tests::binary::packmaster;
+use cluster_tests::child::{Limited, Running};
 use cluster_tests::client::record;
 use cluster_tests::journal::median;
 use packmaster::shelf::testing::plain_file;
@@ -20,8 +21,8 @@ use packmaster::types::Chain;
 use serde_json::{Value, json};
 use sha1::{Digest, Sha1};
 
-use crate::support::Options;
 use crate::support::large::memory_mib;
+use crate::support::{Options, WORK_LIMIT};
 
 const DELAY: Duration = Duration::from_millis(20);
 const SAMPLE: usize = 100;
@@ -148,13 +149,14 @@ fn restore(server: SocketAddr, file: &[u8]) -> (f64, f64) {
     command.env("AWS_ENDPOINT", format!("http://{server}")).env("AWS_ALLOW_HTTP", "true");
     command.env("AWS_ACCESS_KEY_ID", "bench").env("AWS_SECRET_ACCESS_KEY", "bench");
     let (began, mut peak_mib) = (Instant::now(), 0.0_f64);
-    let mut child = command.spawn().expect("start packmaster");
+    let mut child = Running::start(&mut command);
     while child.try_wait().expect("query packmaster").is_none() {
+        assert!(began.elapsed() < WORK_LIMIT, "the restore does not end");
         peak_mib = peak_mib.max(memory_mib(child.id(), "VmHWM:").unwrap_or(0.0));
         std::thread::sleep(Duration::from_millis(5));
     }
     let seconds = began.elapsed().as_secs_f64();
-    assert!(child.wait().expect("wait for packmaster").success());
+    assert!(child.status_in_time().expect("wait for packmaster").success());
     assert!(std::fs::read(dir.path().join("restored.durus")).expect("read the result") == file);
     (seconds, peak_mib)
 }

@@ -17,9 +17,11 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use cluster_tests::binary::packmaster;
+use cluster_tests::child::Limited;
 use cluster_tests::clock::monotonic;
 use cluster_tests::cluster::{Builder, Cluster, Node};
 use cluster_tests::net::Net;
+use cluster_tests::wait::LIMIT;
 use cluster_tests::{bigfile, stock};
 use serde_json::{Value, json};
 
@@ -92,7 +94,8 @@ fn line(options: &Options) {
         "--address",
         &addresses.join(","),
     ]);
-    assert!(driver.status().expect("start the driver").success(), "a client has failed");
+    let ended = driver.status_within(Duration::from_secs_f64(seconds) + LIMIT);
+    assert!(ended.expect("start the driver").success(), "a client has failed");
     let (elections, overdue) = read_logs(&cluster);
     println!(
         "{}",

@@ -22,8 +22,8 @@ use cluster_tests::{python, stock};
 use serde_json::{Value, json};
 
 use crate::requests::{Servers, drive};
-use crate::support::Options;
 use crate::support::turns::in_turns;
+use crate::support::{Options, WORK_LIMIT};
 
 pub const PARTS: &[&str] = &["nodes", "caches", "bystanders"];
 
@@ -88,7 +88,11 @@ fn measure_bystanders(name: &str, address: SocketAddr, options: &Options) -> Val
     const WORKERS: [&str; 3] = ["none", "competing", "idle"];
     let (address, seconds) = (address.to_string(), options.seconds(SECONDS).to_string());
     let results = in_turns(options.rounds(RUNS), WORKERS.len(), |which| {
-        python::run("bystanders.py", &[WORKERS[which], &address, "--seconds", &seconds], 180)
+        python::run_within(
+            "bystanders.py",
+            &[WORKERS[which], &address, "--seconds", &seconds],
+            WORK_LIMIT,
+        )
     });
     let figures = |which: usize, key: &str| {
         Vec::from_iter(results[which].iter().map(|round| round[key].as_f64().expect("a figure")))
@@ -174,7 +178,7 @@ fn at_all_nodes(options: &Options) -> Vec<Value> {
 fn contend(ports: &str, workload: &str, seconds: f64) -> Value {
     let seconds_text = seconds.to_string();
     let args = ["--ports", ports, "--workload", workload, "--seconds", &seconds_text];
-    python::run("contend.py", &args, seconds as u64 + 60)
+    python::run_within("contend.py", &args, WORK_LIMIT)
 }
 
 /// Figures by name, with one value for each run.

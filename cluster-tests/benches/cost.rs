@@ -7,8 +7,9 @@
 //! figures as JSON.
 
 use std::fs;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
+use cluster_tests::child::{Limited, Running};
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::usage::Usage;
 use serde_json::{Value, json};
@@ -71,7 +72,7 @@ fn measure(cluster: &Cluster, workload: &str, seconds: f64) -> Value {
 
 /// `perf stat` on all threads of a process.
 struct Counter {
-    perf: Child,
+    perf: Running,
     output: tempfile::NamedTempFile,
 }
 
@@ -83,12 +84,12 @@ impl Counter {
         perf.args(["stat", "-x,", "-p", &pid.to_string(), "-e", &COUNTED.concat().join(","), "-o"]);
         // It counts until the command ends, and that ends with its input.
         perf.arg(output.path()).arg("cat").stdin(Stdio::piped()).stderr(Stdio::null());
-        Some(Counter { perf: perf.spawn().ok()?, output })
+        Some(Counter { perf: Running::try_start(&mut perf).ok()?, output })
     }
 
     /// The sums of `COUNTED`; None if `perf` could not count.
     fn finish(mut self) -> Option<Vec<f64>> {
-        self.perf.wait().expect("wait for perf");
+        self.perf.status_in_time().expect("wait for perf");
         let text = fs::read_to_string(self.output.path()).ok()?;
         let count = |event: &&str| {
             let line = text.lines().find(|line| line.contains(&format!(",{event},")))?;

@@ -11,6 +11,7 @@ use std::process::{Command, Stdio};
 use std::time::Instant;
 
 use cluster_tests::binary::packmaster;
+use cluster_tests::child::{Limited, Running};
 use cluster_tests::client::{Client, Committed, record};
 use cluster_tests::journal::median;
 use cluster_tests::ports::Ports;
@@ -18,8 +19,8 @@ use cluster_tests::{bigfile, stock};
 use serde_json::{Value, json};
 
 use crate::support::single::{Node, wait_served};
-use crate::support::turns;
 use crate::support::{Options, TEXT};
+use crate::support::{WORK_LIMIT, turns};
 
 /// The number of generated objects in a file of 300 MB.
 const OBJECTS: u64 = 1_100_000;
@@ -29,7 +30,7 @@ const TRANSACTIONS: u64 = 1000;
 
 fn timed(command: &mut Command) -> (f64, String) {
     let began = Instant::now();
-    let output = command.stdin(Stdio::null()).output().expect("start a command");
+    let output = command.output_within(WORK_LIMIT).expect("start a command");
     let took = began.elapsed().as_secs_f64();
     let talk = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{command:?}: {talk}");
@@ -170,9 +171,8 @@ pub fn run(options: &Options) {
     for nth in 0..rounds {
         let address = format!("127.0.0.1:{}", ports.port(nth as u16 % 8));
         let mut serve = ours(&["shelf", "serve", text(&chained), "--listen", &address]);
-        let mut child = serve.stdout(Stdio::null()).spawn().expect("start a server");
+        let mut child = Running::start(serve.stdout(Stdio::null()));
         opened.push(wait_served(&mut child, address.parse().expect("parse the address")));
-        child.kill().and_then(|()| child.wait()).expect("end the server");
     }
     let opened = median(opened);
     println!("shelf serve: {OBJECTS} objects, served after {opened:.2} s");

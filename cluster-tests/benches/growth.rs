@@ -11,12 +11,13 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use cluster_tests::child::Limited;
 use cluster_tests::client::{Client, Loaded};
 use cluster_tests::cluster::{Builder, Cluster};
 use serde_json::json;
 use sha1::{Digest, Sha1};
 
-use crate::support::{Options, large};
+use crate::support::{Options, WORK_LIMIT, large};
 
 const OBJECTS: u64 = 10_000_000;
 const RUNS: usize = 5;
@@ -93,7 +94,11 @@ fn start(cluster: &mut Cluster, program: &Path) -> [f64; 3] {
 fn copy_seconds(from: &Path, to: &Path) -> f64 {
     std::fs::remove_file(to).expect("remove the earlier file");
     let (began, script) = (Instant::now(), r#"cp "$0" "$1" && sync "$1" && sha1sum "$1""#);
-    let ended = Command::new("sh").args(["-c", script]).args([from, to]).output().expect("run sh");
+    let ended = Command::new("sh")
+        .args(["-c", script])
+        .args([from, to])
+        .output_within(WORK_LIMIT)
+        .expect("run sh");
     assert!(ended.status.success(), "{ended:?}");
     began.elapsed().as_secs_f64()
 }

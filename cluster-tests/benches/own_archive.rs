@@ -20,7 +20,7 @@ use crate::support::driver::{REQUESTS, drive_master};
 use crate::support::page::look;
 use crate::support::steady::{Load, change};
 use crate::support::turns::{in_turns, paired, print_head, row};
-use crate::support::{Options, large};
+use crate::support::{Options, WORK_LIMIT, large};
 
 pub const PARTS: &[&str] = &["commits", "behind", "restore", "memory"];
 
@@ -33,7 +33,6 @@ const EVERY_S: f64 = 1.0;
 const LOOK: Duration = Duration::from_millis(25);
 /// Clients work this long before the state that is restored, and after the command.
 const MARGIN: Duration = Duration::from_secs(1);
-const GIVE_UP_S: u64 = 600;
 
 pub fn run(options: &Options) {
     type Part = fn(&Options) -> Vec<Value>;
@@ -67,7 +66,7 @@ fn begin_archive(cluster: &Cluster) -> usize {
     for (name, value) in [("scrub.rate", "0"), ("archive.every", &every), ("archive.url", &url)] {
         cluster.ctl(&["config", "set", name, value]).done();
     }
-    cluster.wait_for("a verified archive", GIVE_UP_S, |cluster| {
+    cluster.wait_for_within("a verified archive", WORK_LIMIT, |cluster| {
         let archive = archive_of(cluster).filter(|archive| archive.verified.is_some())?;
         Some(cluster.index(&archive.node?))
     })
@@ -75,7 +74,7 @@ fn begin_archive(cluster: &Cluster) -> usize {
 
 fn wait_archived(cluster: &Cluster) {
     let seq = cluster.committed_seq();
-    cluster.wait_for("the archive to have all commits", GIVE_UP_S, |cluster| {
+    cluster.wait_for_within("the archive to have all commits", WORK_LIMIT, |cluster| {
         archive_of(cluster).filter(|archive| archive.seq >= seq)
     });
 }
@@ -141,7 +140,7 @@ fn furthest_behind(cluster: &mut Cluster, live: &[u64], seconds: f64, kills: boo
     let master = cluster.master();
     let load = Load::start(&cluster.nodes[master..=master], live);
     // The worst moment for a kill is when an update is due.
-    let archiver = cluster.wait_for("a slave's next update", GIVE_UP_S, |cluster| {
+    let archiver = cluster.wait_for_within("a slave's next update", WORK_LIMIT, |cluster| {
         loop {
             let archive = archive_of(cluster)?;
             if archive.behind_seconds? >= EVERY_S {
@@ -155,7 +154,7 @@ fn furthest_behind(cluster: &mut Cluster, live: &[u64], seconds: f64, kills: boo
     }
     let (began, seq, mut most) = (Instant::now(), cluster.committed_seq(), 0.0_f64);
     loop {
-        assert!(began.elapsed().as_secs() < GIVE_UP_S, "the archive is not updated");
+        assert!(began.elapsed() < WORK_LIMIT, "the archive is not updated");
         sleep(LOOK);
         let Some(archive) = archive_of(cluster) else { continue };
         most = most.max(archive.behind_seconds.unwrap_or(0.0));

@@ -10,11 +10,12 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Instant;
 
+use cluster_tests::child::Limited;
 use cluster_tests::python;
 use serde_json::json;
 
-use crate::support::Options;
 use crate::support::large::{self, MIB};
+use crate::support::{Options, WORK_LIMIT};
 
 const OBJECTS: u64 = 1_000_000;
 const RUNS: usize = 3;
@@ -69,7 +70,8 @@ fn stock_pack(made: &Path, to: &Path) -> f64 {
     // Otherwise the disk would write the copy during a measurement.
     fs::File::open(to).and_then(|copy| copy.sync_all()).expect("sync the copy");
     let began = Instant::now();
-    let answer = python::run("stock_pack.py", &[to.to_str().expect("a path in UTF-8")], 3600);
+    let answer =
+        python::run_within("stock_pack.py", &[to.to_str().expect("a path in UTF-8")], WORK_LIMIT);
     let took = began.elapsed();
     assert!(answer["bytes"].as_u64() < Some(fs::metadata(made).expect("its length").len()));
     took.as_secs_f64()
@@ -88,7 +90,7 @@ fn rsync_bytes(old: &Path, new: &Path, copy: &Path) -> Option<u64> {
     let output = Command::new("rsync")
         .args(["--no-whole-file", "--inplace", "--stats"])
         .args([new, copy])
-        .output()
+        .output_within(WORK_LIMIT)
         .ok()
         .filter(|output| output.status.success())?;
     let text = String::from_utf8_lossy(&output.stdout).into_owned();

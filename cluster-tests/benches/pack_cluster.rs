@@ -22,7 +22,7 @@ use serde_json::json;
 
 use crate::support::page::look;
 use crate::support::steady::{Answer, Load, quantile_of};
-use crate::support::{Options, large};
+use crate::support::{Options, WORK_LIMIT, large};
 
 const OBJECTS: u64 = 1_000_000;
 const RUNS: usize = 1;
@@ -92,8 +92,7 @@ fn under_load(cluster: &Cluster, live: &[u64], before_s: f64) -> ([f64; 10], f64
     let asked = monotonic();
     cluster.ctl(&["pack"]).done();
     let mut seen = watch(cluster, 2);
-    cluster
-        .wait_for("the old files to go", 60, |_| old.iter().all(|it| !it.exists()).then_some(()));
+    cluster.wait_for("the old files to go", |_| old.iter().all(|it| !it.exists()).then_some(()));
     seen.phases.push(("old files removed".into(), monotonic()));
     sleep(AFTER + AFTER_PER_MILLION_LIVE.mul_f64(live.len() as f64 / 1e6));
     let (commits, loads, errors) = load.finish();
@@ -214,7 +213,7 @@ fn late_slave(cluster: &mut Cluster, program: &Path, local_build_s: f64) -> [f64
     let name = cluster.nodes[away].name.clone();
     cluster.kill(away);
     // The slave may have been the Raft leader.
-    cluster.wait_for("another Raft leader", 20, |cluster| {
+    cluster.wait_for("another Raft leader", |cluster| {
         let leader = cluster.try_status().ok()?.raft_leader?;
         (leader != name).then_some(())
     });
@@ -222,7 +221,7 @@ fn late_slave(cluster: &mut Cluster, program: &Path, local_build_s: f64) -> [f64
     let seen = watch(cluster, 3);
     let began = monotonic();
     cluster.launch_by(away, Command::new(program));
-    let row = cluster.wait_for("the slave to be in step", GIVE_UP_S as u64, |cluster| {
+    let row = cluster.wait_for_within("the slave to be in step", WORK_LIMIT, |cluster| {
         let status = cluster.try_status().ok()?;
         let row = status.node(&name).clone();
         (status.is_healthy() && row.generation == 3).then_some(row)

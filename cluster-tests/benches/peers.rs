@@ -10,8 +10,8 @@ use cluster_tests::{python, stock};
 use serde::Deserialize;
 use serde_json::json;
 
-use crate::support::Options;
 use crate::support::invited::InvitedCluster;
+use crate::support::{Options, WORK_LIMIT};
 
 const ROUNDS: usize = 5;
 const SECONDS: f64 = 1.0;
@@ -44,7 +44,8 @@ pub fn run(options: &Options) {
         format!("--rounds={}", options.rounds(ROUNDS)),
         format!("--seconds={}", options.seconds(SECONDS)),
     ];
-    let measured = python::run("peers_bench.py", &arguments.each_ref().map(String::as_str), 3600);
+    let measured =
+        python::run_within("peers_bench.py", &arguments.each_ref().map(String::as_str), WORK_LIMIT);
     let measured: Vec<Rates> = serde_json::from_value(measured).expect("read the rates");
     let mut rows = Vec::new();
     for servers in measured.chunk_by(|a, b| (&a.workload, a.clients) == (&b.workload, b.clients)) {

@@ -145,7 +145,7 @@ fn pause(cluster: &mut Cluster, proxy: &Proxy, freezes: bool) -> f64 {
             *longest = began.elapsed().max(*longest);
         }
     }));
-    cluster.wait_for("the proxy to follow the master", 90, |cluster| {
+    cluster.wait_for("the proxy to follow the master", |cluster| {
         (proxy.followed(cluster) == node).then_some(())
     });
     sleep(Duration::from_millis(100));

@@ -20,9 +20,9 @@ use cluster_tests::{python, stock};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::support::Options;
 use crate::support::invited::InvitedCluster;
 use crate::support::turns::in_turns;
+use crate::support::{Options, WORK_LIMIT};
 
 pub const PARTS: &[&str] = &["loopback", "distant", "recommended"];
 
@@ -116,7 +116,7 @@ impl Servers {
 pub fn drive(address: &str, workload: &str, clients: u32, seconds: f64) -> Value {
     let (clients, time) = (clients.to_string(), seconds.to_string());
     let args = [workload, "--address", address, "--clients", &clients, "--seconds", &time];
-    python::run("requests_bench.py", &args, seconds as u64 + 60)
+    python::run_within("requests_bench.py", &args, WORK_LIMIT)
 }
 
 pub fn run(options: &Options) {

@@ -20,6 +20,7 @@ use std::time::{Duration, Instant};
 
 use cluster_tests::bigfile::Shape;
 use cluster_tests::binary::packmaster;
+use cluster_tests::child::Limited;
 use cluster_tests::client::{Busy, Client, Committed, Loaded};
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::status::Status;
@@ -29,14 +30,13 @@ use packmaster::storage::synced;
 use packmaster::types::Generation;
 use serde_json::{Value, json};
 
-use crate::support::{Options, large};
+use crate::support::{Options, WORK_LIMIT, large};
 
 const FIRST: &str = "g00000001.durus";
 /// The node that misses the pack. The first one is preferred as master.
 const LATE: usize = 2;
 /// The bench ends before it leaves less of the disk than this.
 const FREE_BYTES_MIN: u64 = 12 << 30;
-const PATIENCE_S: u64 = 3600;
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 const COMMIT_EVERY: Duration = Duration::from_millis(20);
 /// So many objects are compared with what was written.
@@ -145,7 +145,7 @@ impl Run {
         self.cluster.launch(LATE);
         self.stage(name, LATE, |run| {
             let address = run.cluster.nodes[LATE].durus;
-            run.cluster.wait_for(name, PATIENCE_S, |_| TcpStream::connect(address).ok());
+            run.cluster.wait_for_within(name, WORK_LIMIT, |_| TcpStream::connect(address).ok());
         });
     }
 
@@ -185,11 +185,12 @@ impl Run {
     }
 
     fn status_of(&self, node: usize) -> Status {
-        self.cluster.wait_for("the status", PATIENCE_S, |cluster| cluster.try_status_of(node).ok())
+        self.cluster
+            .wait_for_within("the status", WORK_LIMIT, |cluster| cluster.try_status_of(node).ok())
     }
 
     fn wait_for(&self, what: &str, is_done: impl Fn(&Status) -> bool) {
-        self.cluster.wait_for(what, PATIENCE_S, |cluster| {
+        self.cluster.wait_for_within(what, WORK_LIMIT, |cluster| {
             assert!(free_bytes(cluster) > FREE_BYTES_MIN, "the disk is getting full");
             sleep(LOOK_EVERY);
             cluster.try_status().ok().filter(&is_done)
@@ -246,7 +247,7 @@ impl Run {
 }
 
 fn succeed(command: &mut Command) {
-    let status = command.stdout(Stdio::null()).status().expect("start a program");
+    let status = command.stdout(Stdio::null()).status_within(WORK_LIMIT).expect("start a program");
     assert!(status.success(), "{command:?}: {status}");
 }
 

@@ -18,6 +18,8 @@ use std::path::PathBuf;
 
 use cluster_tests::binary::packmaster;
 
+/// A limit against hangs for the work of a bench, whose files can have many gigabytes.
+pub const WORK_LIMIT: std::time::Duration = std::time::Duration::from_secs(3600);
 /// Mean length of the text in a generated object, in bytes. Such an object takes about 300 bytes in the file.
 pub const TEXT: usize = 190;
 

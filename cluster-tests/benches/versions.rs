@@ -9,10 +9,11 @@
 //! serves a file of a million objects, after a clean stop and after kill -9. The last line of the output has all
 //! figures as JSON.
 
-use std::io::{BufRead, BufReader};
+use std::io::BufRead;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
+use cluster_tests::child::{Limited, Running};
 use cluster_tests::ports::Ports;
 use cluster_tests::{bigfile, stock};
 use rustix::process::{Pid, Signal, kill_process};
@@ -39,7 +40,7 @@ const WORKLOADS: [(&str, &str, u32, &str); 6] = [
 
 /// A playground of one build. Dropping it ends the processes.
 struct Playground {
-    child: Child,
+    child: Running,
     nodes: Vec<Value>,
     _ports: Ports,
 }
@@ -50,17 +51,16 @@ impl Playground {
         // The playground takes three ports at the base, 1000 above it and 2000 above it. Only the first three are
         // reserved.
         let base = ports.port(0).to_string();
-        let mut child = Command::new(binary)
+        let mut command = Command::new(binary);
+        command
             .args(["playground", "--output", "json", "--restart-after", "never"])
             .args(["--port-base", &base])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
-            .stderr(Stdio::null())
-            .spawn()
-            .expect("start a playground");
+            .stderr(Stdio::null());
+        let mut child = Running::start(&mut command);
         let mut line = String::new();
-        let said = child.stdout.take().expect("take its output");
-        BufReader::new(said).read_line(&mut line).expect("read its addresses");
+        child.take_stdout().read_line(&mut line).expect("read its addresses");
         let told: Value = serde_json::from_str(&line).expect("JSON");
         let nodes = told["nodes"].as_array().expect("nodes").clone();
         Playground { child, nodes, _ports: ports }
@@ -77,7 +77,7 @@ impl Drop for Playground {
         let pid = Pid::from_child(&self.child);
         // This fails only if the playground has already ended.
         let _ = kill_process(pid, Signal::TERM);
-        let _ = self.child.wait();
+        let _ = self.child.status_in_time();
     }
 }
 

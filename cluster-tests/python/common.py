@@ -7,6 +7,8 @@ from durus.utils import ShortRead
 # Exceptions of a client whose server goes away. A refused connection is an AssertionError in ClientStorage.
 LOST = (ShortRead, OSError)
 HOST = '127.0.0.1'
+# The limit against hangs, as `LIMIT` in src/wait.rs.
+LIMIT_S = 120
 
 
 def address_of(port):

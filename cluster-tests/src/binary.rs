@@ -1,13 +1,15 @@
 //! Builds the packmaster binary under test, in the same profile as the tests, and those of earlier releases.
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::sync::OnceLock;
+use std::time::Duration;
 use std::{env, fs};
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
+use crate::child::Limited;
 use crate::stock;
 
 /// The version and the commit of the last release before this one. To be changed after each release.
@@ -18,6 +20,9 @@ pub const RELEASE_0_4: (&str, &str) = ("0.4.0", "b4d0971268f2c5367988820b622cfdc
 pub const RELEASE_0_3: (&str, &str) = ("0.3.0", "7ee180ee9cdcc7fac3265f7993b6dabb1ee660f1");
 /// The release that wrote archives of format 1 and the first notes of replicas.
 pub const RELEASE_0_2: (&str, &str) = ("0.2.0", "eb7b4ef0cc3b2af6c7a22448081ea2ee4034f270");
+
+/// A limit against hangs for a build, which may include all libraries.
+const BUILD_LIMIT: Duration = Duration::from_secs(2 * 3600);
 
 /// The path of the binary: `PACKMASTER_BIN`, or the result of a cargo build that runs once in each test process.
 ///
@@ -116,8 +121,9 @@ fn build(workspace: &Path, adjust: impl FnOnce(&mut Command) -> &mut Command) ->
             command.args(["--profile", other]);
         }
     }
-    command.current_dir(workspace).stderr(Stdio::piped());
-    let output = command.output().with_context(|| format!("start {command:?}"))?;
+    command.current_dir(workspace);
+    let output =
+        command.output_within(BUILD_LIMIT).with_context(|| format!("start {command:?}"))?;
     ensure!(
         output.status.success(),
         "{command:?} failed:\n{}",

@@ -8,11 +8,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use crate::wait::LIMIT;
+
 /// The protocol version that client and server exchange with the command V.
 pub const PROTOCOL: [u8; 4] = [0, 0, 0, 1];
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Longer than any pause that a cluster may make, so that a test fails instead of hanging.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+/// Half of the default `limits.wait_max`, after which a server closes the connection of a waiting client anyway.
+const BEFORE_WAIT_MAX: Duration = Duration::from_secs(30);
 const RECORD_BYTES_MAX: u32 = 64 << 20;
 
 /// The answer to a load.
@@ -48,10 +49,8 @@ impl Client {
 
     /// Connects without sending anything.
     pub fn connect_silent(to: SocketAddr) -> io::Result<Client> {
-        let stream = TcpStream::connect_timeout(&to, CONNECT_TIMEOUT)?;
+        let stream = connect_tcp(to)?;
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(ANSWER_TIMEOUT))?;
-        stream.set_write_timeout(Some(ANSWER_TIMEOUT))?;
         Ok(Client { stream })
     }
 
@@ -87,6 +86,11 @@ impl Client {
         let mut bytes = vec![0; len];
         self.stream.read_exact(&mut bytes)?;
         Ok(bytes)
+    }
+
+    /// Whether the server closes or resets this connection before it would give up on any client that waits.
+    pub fn is_closed_soon(&mut self) -> bool {
+        self.is_closed_within(BEFORE_WAIT_MAX)
     }
 
     /// Waits until the server has closed or reset this connection. Returns false if that takes longer than `patience`.
@@ -175,6 +179,14 @@ impl Client {
         let committed = self.commit(&[(oid, record(oid, data, &[]))]).expect("commit");
         assert_eq!(committed, Committed::Yes);
     }
+}
+
+/// Opens a connection on which no read or write waits longer than `LIMIT`.
+pub fn connect_tcp(to: SocketAddr) -> io::Result<TcpStream> {
+    let stream = TcpStream::connect_timeout(&to, LIMIT)?;
+    stream.set_read_timeout(Some(LIMIT))?;
+    stream.set_write_timeout(Some(LIMIT))?;
+    Ok(stream)
 }
 
 /// Threads that repeat an action until they are told to stop or the test ends.

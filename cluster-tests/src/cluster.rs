@@ -11,9 +11,9 @@ use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 pub use builder::Builder;
 use packmaster::ctl::client::Client;
@@ -24,27 +24,25 @@ use serde::Deserialize;
 use tempfile::TempDir;
 
 use crate::binary::packmaster;
+use crate::child::{Limited, Running};
 use crate::disks::{AS_SERVICE_USER, FileSystem, SERVICE_USER, SlowDisk, SmallDisk};
 use crate::lines::{Lines, Way};
 use crate::net::Net;
 use crate::ports::{BLOCK, Ports};
 use crate::status::Status;
 use crate::stock;
+use crate::wait::{self, LIMIT, LONG_LIMIT};
 
 const CLUSTER: &str = "test";
 /// How long the nodes of a steady cluster wait for a silent master.
 pub const STEADY_SILENCE: Duration = Duration::from_secs(5);
 /// How much of a node's log is printed when a test fails.
 const LOG_TAIL_BYTES: u64 = 12_000;
-/// How long a node may take to stop after SIGTERM.
-const STOP_S: u64 = 20;
-/// A limit against hangs, for a node that must answer.
-const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 /// The limit for one look at the status, in a test that looks again if there is no answer.
 const LOOK_WITHIN: Duration = Duration::from_secs(2);
-/// Time between two looks at a condition that a test waits for. In a long wait it grows to `LOOK_MAX`.
-const LOOK: Duration = Duration::from_millis(30);
-const LOOK_MAX: Duration = Duration::from_millis(250);
+/// The `--timeout` of `Cluster::ctl`, since a busy machine can exceed the default. It is less than `LIMIT`, so that a
+/// wait can repeat a command that has timed out.
+const CTL_TIMEOUT: &str = "--timeout=60s";
 
 /// One node, whose process may or may not run.
 pub struct Node {
@@ -56,7 +54,7 @@ pub struct Node {
     pub data: PathBuf,
     pub log: PathBuf,
     config: PathBuf,
-    child: Option<Child>,
+    child: Option<Running>,
     frozen: bool,
     /// The first words of the command that starts this node, for its network and its user; may be empty.
     host: Vec<String>,
@@ -95,7 +93,7 @@ impl Node {
     }
 
     pub fn pid(&self) -> Option<Pid> {
-        self.child.as_ref().map(Pid::from_child)
+        self.child.as_deref().map(Pid::from_child)
     }
 
     /// Whether the process has a handler for SIGTERM. Until then that signal ends it, with no orderly stop.
@@ -262,7 +260,7 @@ impl Cluster {
             command.args(["--set", setting]);
         }
         command.stdin(Stdio::null()).stdout(log.try_clone().expect("share a log")).stderr(log);
-        node.child = Some(command.spawn().expect("start a node"));
+        node.child = Some(Running::start(&mut command));
     }
 
     /// Where the nodes serve Durus clients.
@@ -279,25 +277,13 @@ impl Cluster {
     pub fn kill(&mut self, i: usize) {
         self.nodes[i].signal(Signal::KILL);
         self.nodes[i].frozen = false;
-        let mut child = self.nodes[i].child.take().expect("the node is running");
-        child.wait().expect("wait for a killed node");
+        self.nodes[i].child = None;
     }
 
     /// Waits until the process of node `i` has ended without a signal from the test.
     #[track_caller]
-    pub fn wait_ended(&mut self, i: usize, seconds: u64) -> ExitStatus {
-        let deadline = Instant::now() + Duration::from_secs(seconds);
-        loop {
-            if let Some(status) = self.has_ended(i) {
-                return status;
-            }
-            assert!(
-                Instant::now() < deadline,
-                "{} did not end within {seconds} s",
-                self.nodes[i].name
-            );
-            thread::sleep(LOOK);
-        }
+    pub fn wait_ended(&mut self, i: usize) -> ExitStatus {
+        wait::until(&format!("{} to end", self.nodes[i].name), || self.has_ended(i))
     }
 
     /// Freezes node `i` with SIGSTOP: its process exists but does nothing.
@@ -340,20 +326,10 @@ impl Cluster {
     }
 
     /// Sends SIGTERM and waits until the process has ended.
+    #[track_caller]
     pub fn terminate(&mut self, i: usize) -> ExitStatus {
         self.nodes[i].signal(Signal::TERM);
-        let mut child = self.nodes[i].child.take().expect("the node is running");
-        let deadline = Instant::now() + Duration::from_secs(STOP_S);
-        loop {
-            if let Some(status) = child.try_wait().expect("query a node's process") {
-                return status;
-            }
-            if Instant::now() > deadline {
-                self.nodes[i].child = Some(child);
-                panic!("{} did not stop within {STOP_S} s of SIGTERM", self.nodes[i].name);
-            }
-            thread::sleep(LOOK);
-        }
+        self.wait_ended(i)
     }
 
     /// Stops all nodes in order, and fails if the log of any of them contains a panic.
@@ -363,7 +339,7 @@ impl Cluster {
 
     /// Does the same, and calls `keep` before the directories are removed.
     pub fn finish_keeping(mut self, keep: impl FnOnce()) {
-        self.wait_for("the nodes to have started", STOP_S, |cluster| {
+        self.wait_for("the nodes to have started", |cluster| {
             cluster.running().into_iter().all(|i| cluster.nodes[i].handles_sigterm()).then_some(())
         });
         for i in self.running() {
@@ -425,7 +401,7 @@ impl Cluster {
 
     /// Runs such a line until it ends.
     pub fn type_line(&self, line: &str) -> Ctl {
-        let output = self.shell(line).output().expect("run a shell");
+        let output = self.shell(line).output_in_time().expect("run a shell");
         Ctl {
             code: output.status.code(),
             stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
@@ -438,20 +414,14 @@ impl Cluster {
     pub fn launch_typed(&mut self, i: usize, line: &str) {
         let (before, start) = line.rsplit_once("; ").unwrap_or((":", line));
         self.type_line(before).done();
-        let deadline = Instant::now() + Duration::from_secs(STOP_S);
-        while self.nodes[i].child.is_some() && self.has_ended(i).is_none() {
-            assert!(
-                Instant::now() < deadline,
-                "{} is still running after: {before}",
-                self.nodes[i].name
-            );
-            thread::sleep(LOOK);
+        if self.nodes[i].child.is_some() {
+            self.wait_ended(i);
         }
         let mut shell = self.shell(&format!("exec {start}"));
         let node = &mut self.nodes[i];
         let log = File::options().create(true).append(true).open(&node.log).expect("open a log");
         shell.stdout(log.try_clone().expect("share a log")).stderr(log);
-        node.child = Some(shell.spawn().expect("run a shell"));
+        node.child = Some(Running::start(&mut shell));
         node.frozen = false;
     }
 
@@ -463,9 +433,9 @@ impl Cluster {
             .env("PACKMASTER_TLS", certificate)
             .arg("ctl")
             .args(verb)
+            .args((!verb.contains(&"--timeout")).then_some(CTL_TIMEOUT))
             .args(["--node", &peers.join(","), "--output", "json"])
-            .stdin(Stdio::null())
-            .output()
+            .output_within(LONG_LIMIT)
             .expect("run ctl");
         Ctl {
             code: output.status.code(),
@@ -477,13 +447,13 @@ impl Cluster {
     /// The status of the cluster, of which a node must answer.
     #[track_caller]
     pub fn status(&self) -> Status {
-        self.status_from(self.awake(), ANSWER_WITHIN).expect("read the status")
+        self.status_from(self.awake(), LIMIT).expect("read the status")
     }
 
     /// The status as node `i` reports it, which must answer.
     #[track_caller]
     pub fn status_of(&self, i: usize) -> Status {
-        self.status_from(std::iter::once(&self.nodes[i]), ANSWER_WITHIN).expect("read the status")
+        self.status_from(std::iter::once(&self.nodes[i]), LIMIT).expect("read the status")
     }
 
     /// The status of the cluster, or why it could not be read soon.
@@ -525,8 +495,8 @@ impl Cluster {
     /// answer or has no such metric.
     pub fn metric(&self, i: usize, name: &str) -> Option<u64> {
         let address = Some(&self.nodes[i]).filter(|node| !node.frozen)?.http;
-        let mut page = TcpStream::connect_timeout(&address, ANSWER_WITHIN).ok()?;
-        page.set_read_timeout(Some(ANSWER_WITHIN)).ok()?;
+        let mut page = TcpStream::connect_timeout(&address, LIMIT).ok()?;
+        page.set_read_timeout(Some(LIMIT)).ok()?;
         page.write_all(b"GET /metrics HTTP/1.1\r\nHost: test\r\nConnection: close\r\n\r\n").ok()?;
         let mut text = String::new();
         page.read_to_string(&mut text).ok()?;
@@ -538,11 +508,7 @@ impl Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         for node in &mut self.nodes {
-            if let Some(mut child) = node.child.take() {
-                // SIGKILL also ends a frozen process. An error means that the process has already ended.
-                let _ = child.kill();
-                let _ = child.wait();
-            }
+            node.child = None;
         }
         if thread::panicking() {
             for node in &self.nodes {

@@ -8,6 +8,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use rustix::fs::{FallocateFlags, fallocate};
 
+use crate::child::Limited;
 use crate::fixture::print;
 use crate::stock;
 
@@ -147,7 +148,7 @@ impl Drop for SmallDisk {
 
 fn unmount(at: &Path) {
     // A lazy unmount also works while a process has a file open there.
-    let done = Command::new("umount").arg("-l").arg(at).status();
+    let done = Command::new("umount").arg("-l").arg(at).status_in_time();
     if !done.is_ok_and(|status| status.success()) {
         eprintln!("{} could not be unmounted", at.display());
     }
@@ -233,7 +234,7 @@ fn library() -> Result<PathBuf> {
     }
     let mut cc = Command::new("cc");
     cc.args(["-shared", "-fPIC", "-O1", "-Wall", "-Werror", "-o"]).arg(&place).arg(&source);
-    let output = cc.arg("-ldl").output().context("run cc")?;
+    let output = cc.arg("-ldl").output_in_time().context("run cc")?;
     ensure!(output.status.success(), "cc: {}", String::from_utf8_lossy(&output.stderr));
     Ok(place)
 }

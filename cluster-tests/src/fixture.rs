@@ -25,6 +25,7 @@ use crate::cluster::{Builder, Cluster};
 use crate::permit;
 use crate::proxy::Proxy;
 use crate::python::{self, Workload};
+use crate::wait;
 
 /// Number of commits that must be acknowledged after the last fault before the clients are stopped.
 const AFTER_HEALING: usize = 50;
@@ -80,7 +81,7 @@ impl Fixture {
         // Only the free name is needed: stock Durus creates the file.
         let cells = file.into_temp_path();
         fs::remove_file(&cells).expect("remove the empty file");
-        python::run("cells.py", &[cells.to_str().expect("a path in UTF-8")], 60);
+        python::run("cells.py", &[cells.to_str().expect("a path in UTF-8")]);
         // The final check needs every generation.
         let cluster = builder.import(&cells).set("keep_generations=100000").start();
         let _ = fs::remove_file(&cells);
@@ -148,12 +149,7 @@ impl Fixture {
 
     /// Sleeps for a random time between `least` and `most` milliseconds, then checks that all clients still run.
     pub fn pause(&mut self, least: u64, most: u64) {
-        let time = Duration::from_millis(self.rng.between(least, most));
-        self.watch_clients_after(time);
-    }
-
-    fn watch_clients_after(&mut self, time: Duration) {
-        sleep(time);
+        sleep(Duration::from_millis(self.rng.between(least, most)));
         for client in &mut self.clients {
             client.check_running();
         }
@@ -192,16 +188,12 @@ impl Fixture {
     pub fn wait_for_commits(&mut self, what: &str, count: usize) {
         let mut new_lines = NewLines::of(&self.records);
         let (since, mut fresh) = (now(), 0);
-        let deadline = Instant::now() + Duration::from_secs(30);
-        loop {
+        // Draws no number: what a seed does next must not depend on how long this took.
+        wait::until(&format!("{what} ({})", self.name), || {
+            self.clients.iter_mut().for_each(Workload::check_running);
             fresh += new_lines.acknowledged().into_iter().filter(|at| *at >= since).count();
-            if fresh >= count {
-                return;
-            }
-            // Draws no number: what a seed does next must not depend on how long this took.
-            self.watch_clients_after(Duration::from_millis(50));
-            assert!(Instant::now() < deadline, "{}: timed out waiting for {what}", self.name);
-        }
+            (fresh >= count).then_some(())
+        });
     }
 
     /// To be called when every fault is healed. Waits until all nodes are equal, then checks everything that clients
@@ -212,7 +204,7 @@ impl Fixture {
         self.wait_for_commits("commits after healing", AFTER_HEALING);
         let mut said = Vec::new();
         for client in std::mem::take(&mut self.clients) {
-            said.push(client.finish(60));
+            said.push(client.finish());
         }
         for client in &said {
             assert_eq!(client["errors"], serde_json::json!([]), "a client saw an unexpected error");

@@ -27,7 +27,7 @@ impl Load {
             args.push("--stay");
         }
         let load = Load { workload: Workload::start("writer.py", &args), journal };
-        cluster.wait_for("the first commits of every client", 20, |_| {
+        cluster.wait_for("the first commits of every client", |_| {
             let entries = load.told();
             let writes = |name| entries.iter().filter(|entry| entry.client == name).count() > 5;
             ["w0", "w1", "w2"].into_iter().all(writes).then_some(())
@@ -45,7 +45,7 @@ impl Load {
     #[track_caller]
     pub fn wait_for_commits(&self, cluster: &Cluster, since: f64) {
         let enough = || acknowledged_since(&self.told(), since).len() > 20;
-        cluster.wait_for("commits to continue", 30, |_| enough().then_some(()));
+        cluster.wait_for("commits to continue", |_| enough().then_some(()));
     }
 
     /// Fails unless all clients still run, and commits continue after `since`.
@@ -65,14 +65,14 @@ impl Load {
     /// Stops the clients, and compares every answer that they received with what each node has.
     #[track_caller]
     pub fn finish(self, cluster: &Cluster) -> serde_json::Value {
-        let said = self.workload.finish(60);
+        let said = self.workload.finish();
         println!("writers: {said}");
         assert_eq!(said["errors"], serde_json::json!([]), "clients saw unexpected errors");
         cluster.wait_level();
         let journal = self.journal.to_str().expect("a path in UTF-8");
         for i in 0..cluster.nodes.len() {
             let port = cluster.durus_ports(&[i]);
-            let found = python::run("verify.py", &["--port", &port, "--journal", journal], 120);
+            let found = python::run("verify.py", &["--port", &port, "--journal", journal]);
             assert_eq!(found["problems"], serde_json::json!([]), "through n{}: {found}", i + 1);
             assert_eq!(
                 found["acknowledged"], said["acknowledged"],
@@ -89,6 +89,6 @@ fn check_files(cluster: &Cluster, journal: &str) {
     cluster.check_files();
     let file = cluster.nodes[0].file();
     let file = file.to_str().expect("a path in UTF-8");
-    let found = python::run("verify.py", &["--file", file, "--journal", journal], 120);
+    let found = python::run("verify.py", &["--file", file, "--journal", journal]);
     assert_eq!(found["problems"], serde_json::json!([]), "read by stock Durus: {found}");
 }

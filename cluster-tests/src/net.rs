@@ -9,18 +9,19 @@ use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
-use std::process::{Child, ChildStdout, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use serde_json::json;
 
+use crate::child::{Limited, Pipe, Running};
 use crate::stock;
 
 const PREFIX: &str = "pmtest";
 
 pub struct Net {
     namespaces: Vec<String>,
-    switch: Option<(Child, BufReader<ChildStdout>)>,
+    switch: Option<(Running, BufReader<Pipe>)>,
     cut: Vec<(usize, usize)>,
     drop_large: Vec<usize>,
     loss_permille: u32,
@@ -63,16 +64,17 @@ impl Net {
     }
 
     fn start_switch(&mut self, seed: u64) -> Result<(), String> {
-        let mut child = Command::new("python3")
+        let mut command = Command::new("python3");
+        command
             .arg("-B")
             .arg(stock::workspace().join("cluster-tests/python/switch.py"))
             .arg(seed.to_string())
             .args(&self.namespaces)
             .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .map_err(|e| format!("start the switch: {e}"))?;
-        let answers = BufReader::new(child.stdout.take().expect("it is piped"));
+            .stdout(Stdio::piped());
+        let mut child =
+            Running::try_start(&mut command).map_err(|e| format!("start the switch: {e}"))?;
+        let answers = child.take_stdout();
         self.switch = Some((child, answers));
         self.await_ok().map_err(|why| format!("the switch does not start: {why}"))
     }
@@ -147,11 +149,7 @@ impl Net {
 
 impl Drop for Net {
     fn drop(&mut self) {
-        if let Some((mut switch, _)) = self.switch.take() {
-            // The switch may have ended already.
-            let _ = switch.kill();
-            let _ = switch.wait();
-        }
+        self.switch = None;
         for name in &self.namespaces {
             // The next test that makes a network removes what is left here.
             let _ = ip(&["netns", "delete", name]);
@@ -160,7 +158,7 @@ impl Drop for Net {
 }
 
 fn ip(args: &[&str]) -> Result<(), String> {
-    let output = Command::new("ip").args(args).output();
+    let output = Command::new("ip").args(args).output_in_time();
     let output = output.map_err(|e| format!("run `ip`: {e} (on Debian: apt install iproute2)"))?;
     if output.status.success() {
         return Ok(());

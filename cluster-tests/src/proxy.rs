@@ -4,12 +4,13 @@
 use std::fs::{self, File};
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use crate::binary::packmaster;
+use crate::child::{Limited, Running};
 use crate::cluster::{Cluster, command_on};
 use crate::ports::Ports;
 
@@ -17,7 +18,7 @@ pub struct Proxy {
     pub address: SocketAddr,
     pub http: SocketAddr,
     pub socket: String,
-    pub child: Child,
+    pub child: Running,
     /// An address at which it listens. Without one, `proxy status` would also report the frozen proxies of other
     /// tests.
     pub listener: String,
@@ -63,11 +64,8 @@ impl Proxy {
             &address.to_string(),
         ]);
         command.args(["--set", &format!("listen.http={http}")]).args(args);
-        let child = command
-            .stdin(Stdio::piped())
-            .stderr(File::create(&log).expect("create a log"))
-            .spawn()
-            .expect("start a proxy");
+        command.stdin(Stdio::piped()).stderr(File::create(&log).expect("create a log"));
+        let child = Running::start(&mut command);
         let listener = socket.clone();
         Proxy {
             address,
@@ -85,7 +83,7 @@ impl Proxy {
     pub fn status(&self) -> Value {
         let output = command_on(&self.host, &packmaster())
             .args(["proxy", "status", "--output=json", &self.listener])
-            .output();
+            .output_in_time();
         let all: Vec<Value> =
             serde_json::from_slice(&output.expect("run proxy status").stdout).expect("JSON");
         all.into_iter().find(|it| it["pid"] == self.child.id()).unwrap_or_default()
@@ -94,7 +92,7 @@ impl Proxy {
     /// Waits until the proxy is ready at a running node, and returns that node.
     #[track_caller]
     pub fn followed(&self, cluster: &Cluster) -> usize {
-        cluster.wait_for("a ready proxy", 30, |cluster| {
+        cluster.wait_for("a ready proxy", |cluster| {
             let status = Some(self.status()).filter(|it| it["ready"] == true)?;
             let node = status["nodes"].as_array()?.iter().find(|it| it["followed"] == true)?;
             Some(cluster.index(node["name"].as_str()?)).filter(|it| cluster.running().contains(it))
@@ -119,9 +117,7 @@ impl Proxy {
 
 impl Drop for Proxy {
     fn drop(&mut self) {
-        // An error means that it has ended already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        self.child.kill_and_wait();
         if std::thread::panicking() {
             let log = self.log_text();
             eprintln!(

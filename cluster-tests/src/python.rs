@@ -6,19 +6,20 @@
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 use std::path::PathBuf;
-use std::process::{Child, Stdio};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::process::Stdio;
+use std::time::Duration;
 
 use serde_json::Value;
 
+use crate::child::{Limited, Running};
 use crate::cluster::command_on;
 use crate::stock;
+use crate::wait::LIMIT;
 
 /// A running workload.
 pub struct Workload {
     script: String,
-    child: Child,
+    child: Running,
     stdout: File,
     stderr: File,
 }
@@ -33,7 +34,8 @@ impl Workload {
     pub fn start_on(host: &[String], script: &str, args: &[&str]) -> Workload {
         let stdout = tempfile::tempfile().expect("make a file for the output");
         let stderr = tempfile::tempfile().expect("make a file for the messages");
-        let child = command_on(host, &stock::python())
+        let mut command = command_on(host, &stock::python());
+        command
             .arg("-B")
             .arg(directory().join(script))
             .args(args)
@@ -41,31 +43,23 @@ impl Workload {
             .env("PYTHONUNBUFFERED", "1")
             .stdin(Stdio::piped())
             .stdout(stdout.try_clone().expect("share a file"))
-            .stderr(stderr.try_clone().expect("share a file"))
-            .spawn()
-            .expect("start python");
+            .stderr(stderr.try_clone().expect("share a file"));
+        let child = Running::start(&mut command);
         Workload { script: script.to_string(), child, stdout, stderr }
     }
 
     /// Tells the workload to stop, waits until it has ended, and returns the JSON that it printed.
     #[track_caller]
-    pub fn finish(mut self, seconds: u64) -> Value {
-        drop(self.child.stdin.take());
-        let deadline = Instant::now() + Duration::from_secs(seconds);
-        let status = loop {
-            if let Some(status) = self.child.try_wait().expect("query the Python process") {
-                break status;
-            }
-            let talk = || text(&self.stderr);
-            assert!(
-                Instant::now() < deadline,
-                "{} did not end within {seconds} s:\n{}",
-                self.script,
-                talk()
-            );
-            thread::sleep(Duration::from_millis(10));
-        };
+    pub fn finish(self) -> Value {
+        self.finish_within(LIMIT)
+    }
+
+    /// Like `finish`, for work that takes long.
+    #[track_caller]
+    pub fn finish_within(mut self, limit: Duration) -> Value {
+        let ended = self.child.status_within(limit);
         let (said, talk) = (text(&self.stdout), text(&self.stderr));
+        let status = ended.unwrap_or_else(|error| panic!("{error}:\n{said}{talk}"));
         assert!(status.success(), "{} ended with {status}:\n{said}{talk}", self.script);
         let last = said.lines().last().unwrap_or_default();
         serde_json::from_str(last)
@@ -85,18 +79,16 @@ impl Workload {
     }
 }
 
-impl Drop for Workload {
-    fn drop(&mut self) {
-        // The process may have ended already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
 /// Runs a workload that ends by itself.
 #[track_caller]
-pub fn run(script: &str, args: &[&str], seconds: u64) -> Value {
-    Workload::start(script, args).finish(seconds)
+pub fn run(script: &str, args: &[&str]) -> Value {
+    run_within(script, args, LIMIT)
+}
+
+/// Like `run`, for work that takes long.
+#[track_caller]
+pub fn run_within(script: &str, args: &[&str], limit: Duration) -> Value {
+    Workload::start(script, args).finish_within(limit)
 }
 
 fn directory() -> PathBuf {

@@ -6,11 +6,12 @@
 //! proxy's share is the time from then on at which the new master serves, less the usual time of a commit.
 
 use std::path::Path;
-use std::process::{Child, Stdio};
+use std::process::Stdio;
 use std::thread::sleep;
 use std::time::{Duration, SystemTime};
 
 use cluster_tests::binary::packmaster;
+use cluster_tests::child::{Limited, Running};
 use cluster_tests::clock::monotonic;
 use cluster_tests::cluster::{Builder, Cluster, command_on};
 use cluster_tests::journal::median;
@@ -153,7 +154,7 @@ fn pause(delays: Delays, failure: Failure, with_leader: bool) -> Pause {
         Failure::Kill => cluster.kill(master),
         Failure::CutOff => cut_off(cluster.net(), master),
     }
-    let times = clients.finish(GIVE_UP_S);
+    let times = clients.finish();
     let whole_ms = (times["answered"].as_f64().expect("a time") - failed) * 1e3;
     let serves_ms = Marks::read(&cluster)
         .serves_after_ms(failed_wall)
@@ -165,12 +166,11 @@ fn pause(delays: Delays, failure: Failure, with_leader: bool) -> Pause {
 // ---- etcd ----
 
 /// A member of etcd below strace, which delays its syncs. Dropping this kills both.
-struct EtcdMember(Child);
+struct EtcdMember(Running);
 
 impl Drop for EtcdMember {
     fn drop(&mut self) {
         let _ = kill_process_group(Pid::from_child(&self.0), Signal::KILL);
-        let _ = self.0.wait();
     }
 }
 
@@ -198,7 +198,7 @@ impl EtcdMember {
         member.arg(format!("--election-timeout={}", 10 * heartbeat_ms));
         member.current_dir(directory).stdout(Stdio::null()).stderr(Stdio::null());
         std::os::unix::process::CommandExt::process_group(&mut member, 0);
-        EtcdMember(member.spawn().expect("start etcd below strace"))
+        EtcdMember(Running::start(&mut member))
     }
 }
 
@@ -209,7 +209,7 @@ fn etcd_leader(net: &Net) -> usize {
         let mut curl = command_on(&net.command(*host), Path::new("curl"));
         let answer = curl
             .args(["--noproxy", "*", "--max-time", "2", "--data", "{}", &url])
-            .output()
+            .output_in_time()
             .expect("run curl");
         serde_json::from_slice::<Value>(&answer.stdout).is_ok_and(|status| {
             status["leader"].is_string() && status["leader"] == status["header"]["member_id"]
@@ -244,5 +244,5 @@ fn etcd_pause_ms(delays: Delays, failure: Failure) -> f64 {
         Failure::Kill => drop(members.remove(leader)),
         Failure::CutOff => cut_off(&mut net, leader),
     }
-    (clients.finish(GIVE_UP_S)["answered"].as_f64().expect("a time") - failed) * 1e3
+    (clients.finish()["answered"].as_f64().expect("a time") - failed) * 1e3
 }

@@ -6,6 +6,7 @@ use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use cluster_tests::child::{Limited, Running};
 use rustix::process::{Pid, Signal, kill_process_group};
 
 /// Time between two looks whether the program has ended.
@@ -22,16 +23,16 @@ impl Beside {
             loop {
                 let mut command = next();
                 command.stdin(Stdio::null()).stdout(Stdio::null()).process_group(0);
-                let mut child = command.spawn().expect("start the other program");
+                let mut child = Running::start(&mut command);
                 while child.try_wait().expect("query the other program").is_none() {
                     if stopped.recv_timeout(LOOK) != Err(RecvTimeoutError::Timeout) {
                         // Fails only if it has just ended.
                         let _ = kill_process_group(Pid::from_child(&child), Signal::KILL);
-                        child.wait().expect("wait for the other program");
+                        child.status_in_time().expect("wait for the other program");
                         return;
                     }
                 }
-                let status = child.wait().expect("wait for the other program");
+                let status = child.status_in_time().expect("wait for the other program");
                 assert!(status.success(), "{command:?} ended with {status}");
             }
         });

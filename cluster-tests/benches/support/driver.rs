@@ -2,9 +2,12 @@
 
 use std::fmt::Display;
 use std::process::Command;
+use std::time::Duration;
 
 use cluster_tests::binary::packmaster;
+use cluster_tests::child::Limited;
 use cluster_tests::cluster::Cluster;
+use cluster_tests::wait::LONG_LIMIT;
 use serde_json::Value;
 
 pub const REQUESTS: &str = "/requests_per_second";
@@ -42,7 +45,7 @@ fn run(address: &str, workload: &str, clients: u32, seconds: f64, more: &[&str])
         .args(["bench", "--output=json", "--workload", workload, "--address", address])
         .args([format!("--clients={clients}"), format!("--time={:.0}ms", seconds * 1e3)])
         .args(more)
-        .output()
+        .output_within(Duration::from_secs_f64(seconds) + LONG_LIMIT)
         .expect("start the driver");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     Measured(serde_json::from_slice(&output.stdout).expect("JSON"))

@@ -6,11 +6,12 @@
 
 use std::io::{self, Write};
 use std::net::TcpStream;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::mpsc;
 use std::thread::{self, sleep};
 use std::time::Duration;
 
+use cluster_tests::child::{Limited, Running};
 use cluster_tests::clock::monotonic;
 use cluster_tests::journal::longest_gap;
 use cluster_tests::ports::Ports;
@@ -31,7 +32,7 @@ const GIVE_UP_S: f64 = 20.0;
 
 /// The first line of `etcd --version`. None if etcd is not on the PATH.
 pub fn version() -> Option<String> {
-    let output = Command::new("etcd").arg("--version").output().ok()?;
+    let output = Command::new("etcd").arg("--version").output_in_time().ok()?;
     String::from_utf8_lossy(&output.stdout).lines().next().map(str::to_owned)
 }
 
@@ -75,12 +76,12 @@ pub fn pause_ms(flags: &[&str], signal: Signal) -> f64 {
 pub fn while_idle<T>(flags: &[&str], measure: impl FnOnce(&[u32]) -> T) -> T {
     let cluster = Etcd::start(flags);
     cluster.wait_for_leader();
-    measure(&Vec::from_iter(cluster.members.iter().map(Child::id)))
+    measure(&Vec::from_iter(cluster.members.iter().map(|member| member.id())))
 }
 
 /// Member `n` has port `n` for clients, and port `MEMBERS + n` for peers. Dropping this kills the members.
 struct Etcd {
-    members: Vec<Child>,
+    members: Vec<Running>,
     ports: Ports,
     dir: tempfile::TempDir,
 }
@@ -101,7 +102,7 @@ impl Etcd {
             member.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
             member.args(flags).current_dir(etcd.dir.path());
             member.stdout(Stdio::null()).stderr(Stdio::null());
-            etcd.members.push(member.spawn().expect("start etcd"));
+            etcd.members.push(Running::start(&mut member));
         }
         etcd
     }
@@ -122,15 +123,6 @@ impl Etcd {
             }
             assert!(monotonic() < began + GIVE_UP_S, "etcd elects no leader");
             sleep(Duration::from_millis(50));
-        }
-    }
-}
-
-impl Drop for Etcd {
-    fn drop(&mut self) {
-        for member in &mut self.members {
-            let _ = member.kill();
-            let _ = member.wait();
         }
     }
 }

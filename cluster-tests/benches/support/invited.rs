@@ -2,20 +2,24 @@
 
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
+use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use cluster_tests::binary::packmaster;
+use cluster_tests::child::{Limited, Pipe, Running};
 use cluster_tests::ports::Ports;
 use cluster_tests::stock;
 use tempfile::TempDir;
+
+use crate::support::WORK_LIMIT;
 
 pub struct InvitedCluster {
     /// Where the proxy listens for Durus clients.
     pub proxy: SocketAddr,
     program: PathBuf,
     /// The first node, the proxy, and the other nodes.
-    processes: Vec<Child>,
+    processes: Vec<Running>,
     ports: Ports,
     dir: TempDir,
 }
@@ -52,18 +56,22 @@ impl InvitedCluster {
     }
 
     pub fn node_pids(&self) -> Vec<u32> {
-        self.processes[..1].iter().chain(&self.processes[2..]).map(Child::id).collect()
+        self.processes[..1].iter().chain(&self.processes[2..]).map(|node| node.id()).collect()
     }
 
     pub fn stop_last_node(&mut self) {
-        let mut node = self.processes.pop().expect("a node");
-        node.kill().and_then(|()| node.wait()).expect("stop the node");
+        drop(self.processes.pop().expect("a node"));
     }
 
     /// Moves the directory of a stopped node into `parent`, and leaves a link.
     pub fn move_node(&self, node: u16, parent: &Path) {
         let [from, to] = [self.dir.path(), parent].map(|dir| dir.join(node.to_string()));
-        assert!(Command::new("mv").args([&from, &to]).status().is_ok_and(|end| end.success()));
+        assert!(
+            Command::new("mv")
+                .args([&from, &to])
+                .status_within(WORK_LIMIT)
+                .is_ok_and(|end| end.success())
+        );
         std::os::unix::fs::symlink(to, from).expect("link the directory");
     }
 
@@ -77,7 +85,7 @@ impl InvitedCluster {
     pub fn ctl(&self, words: &str) -> String {
         let mut command = Command::new(&self.program);
         command.arg("ctl").args(words.split(' ')).current_dir(self.dir.path().join("0"));
-        let output = command.output().expect("run ctl");
+        let output = command.output_within(WORK_LIMIT).expect("run ctl");
         assert!(output.status.success(), "{words}: {}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8_lossy(&output.stdout).trim().trim_start_matches("packmaster ").to_owned()
     }
@@ -92,19 +100,14 @@ impl InvitedCluster {
             .current_dir(dir)
             .stdout(Stdio::piped())
             .stderr(Stdio::null());
-        let mut child = command.spawn().expect("start packmaster");
-        let mut lines = BufReader::new(child.stdout.as_mut().expect("it is piped")).lines();
-        let is_ready = lines.any(|line| line.is_ok_and(|line| line.starts_with("Ready")));
+        let child = Running::start(&mut command);
+        // The child keeps the pipe open, for what the process prints later.
+        let stdout = child.stdout.as_ref().expect("it is piped").as_fd().try_clone_to_owned();
+        let mut stdout = Pipe::new(stdout.expect("share a pipe"));
+        stdout.limit = WORK_LIMIT;
+        let mut lines = BufReader::new(stdout).lines().map(|line| line.expect("read a line"));
+        let is_ready = lines.any(|line| line.starts_with("Ready"));
         self.processes.push(child);
         assert!(is_ready, "`packmaster {words}` has exited");
-    }
-}
-
-impl Drop for InvitedCluster {
-    fn drop(&mut self) {
-        for process in &mut self.processes {
-            let _ = process.kill();
-            let _ = process.wait();
-        }
     }
 }

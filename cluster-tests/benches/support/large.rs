@@ -9,6 +9,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use cluster_tests::bigfile::{self, BigFile};
+use cluster_tests::child::Running;
 use cluster_tests::cluster::Cluster;
 use cluster_tests::journal::median;
 use cluster_tests::status::Status;
@@ -17,6 +18,7 @@ use serde_json::{Value, json};
 
 use super::turns::in_turns;
 use super::{Options, TEXT};
+use crate::support::WORK_LIMIT;
 
 pub const MIB: f64 = (1 << 20) as f64;
 
@@ -43,7 +45,7 @@ pub fn read_all(file: &Path) -> u64 {
 
 /// Waits up to 300 s, since the nodes may first import or open a large file.
 pub fn wait_healthy(cluster: &Cluster) {
-    cluster.wait_for("healthy nodes", 300, |cluster| {
+    cluster.wait_for_within("healthy nodes", WORK_LIMIT, |cluster| {
         cluster.try_status().ok().filter(Status::is_healthy)
     });
 }
@@ -87,13 +89,14 @@ pub fn pack(program: &Path, made: &Path, to: &Path) -> (f64, f64) {
     let began = Instant::now();
     let mut command = Command::new(program);
     command.args(["shelf", "pack"]).arg(to).stdout(Stdio::null()).stderr(Stdio::null());
-    let mut child = command.spawn().expect("start packmaster");
+    let mut child = Running::start(&mut command);
     let mut peak: f64 = 0.0;
     loop {
         if let Some(ended) = child.try_wait().expect("the status of packmaster") {
             assert!(ended.success(), "packmaster shelf pack: {ended}");
             return (began.elapsed().as_secs_f64(), peak);
         }
+        assert!(began.elapsed() < WORK_LIMIT, "the pack does not end");
         // The last one is read at most about 2 ms before the end.
         peak = peak.max(memory_mib(child.id(), "VmHWM:").unwrap_or(0.0));
         std::thread::sleep(Duration::from_millis(2));

@@ -113,7 +113,7 @@ pub fn prepare(cluster: &Cluster, mode: Mode) -> usize {
     if wanted != master {
         let name = cluster.nodes[wanted].name.clone();
         cluster.ctl(&["promote", &name, "--reason", "benchmark"]).done();
-        cluster.wait_for("the promote", 20, |cluster| {
+        cluster.wait_for("the promote", |cluster| {
             let status = cluster.try_status().ok()?;
             (status.is_healthy() && status.master.as_ref() == Some(&name)).then_some(())
         });

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use cluster_tests::child::{Limited, Running};
 use cluster_tests::client::{Client, Loaded};
 use cluster_tests::ports::Ports;
 use rustix::process::{Pid, Signal, kill_process};
@@ -13,7 +14,7 @@ use rustix::process::{Pid, Signal, kill_process};
 /// Dropping this kills the node.
 pub struct Node {
     command: Command,
-    child: Child,
+    child: Running,
     pub peer: String,
     pub durus: SocketAddr,
     pub file: PathBuf,
@@ -36,7 +37,7 @@ impl Node {
         let mut command = Command::new(binary);
         command.args(["node", "--config"]).arg(config).stdout(Stdio::null()).stderr(Stdio::null());
         let mut node = Node {
-            child: command.spawn().expect("start a node"),
+            child: Running::start(&mut command),
             command,
             peer: format!("127.0.0.1:{peer}"),
             durus: ([127, 0, 0, 1], durus).into(),
@@ -50,16 +51,9 @@ impl Node {
     /// Ends the node with this signal, and starts it again. Returns the seconds from its start until it serves.
     pub fn restart(&mut self, signal: Signal) -> f64 {
         kill_process(Pid::from_child(&self.child), signal).expect("end the node");
-        self.child.wait().expect("wait for the node");
-        self.child = self.command.spawn().expect("start a node");
+        self.child.status_in_time().expect("wait for the node");
+        self.child = Running::start(&mut self.command);
         wait_served(&mut self.child, self.durus)
-    }
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 

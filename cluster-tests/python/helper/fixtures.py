@@ -16,12 +16,14 @@ from pathlib import Path
 HOST = "127.0.0.1"
 BINARY = os.environ["PACKMASTER_BIN"]
 FIRST_PORT = int(os.environ["FIRST_PORT"])
+# The limit against hangs, as `LIMIT` in src/wait.rs.
+LIMIT_S = 120
 
 
 def wait_for(condition):
-    deadline = time.monotonic() + 30
+    deadline = time.monotonic() + LIMIT_S
     while not (found := condition()):
-        assert time.monotonic() < deadline, "waited for 30 s"
+        assert time.monotonic() < deadline, f"waited for {LIMIT_S} s"
         time.sleep(0.02)
     return found
 
@@ -37,7 +39,7 @@ class Cluster:
         self.nodes = [self.start(i) for i in range(3)]
 
     def run(self, *arguments):
-        return subprocess.run([BINARY, *arguments], cwd=self.dir, capture_output=True)
+        return subprocess.run([BINARY, *arguments], cwd=self.dir, capture_output=True, timeout=LIMIT_S)
 
     def ctl(self, *arguments):
         return self.run("ctl", *arguments, "--node", ",".join(f"{HOST}:{port}" for _, port in self.peer))

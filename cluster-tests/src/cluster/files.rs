@@ -39,7 +39,7 @@ impl Cluster {
                 self.try_status().ok().filter(Status::is_healthy).filter(Status::is_level)?;
             Some((status.epoch, status.node(status.master.as_ref()?).seq))
         };
-        self.wait_for("all nodes to rest at the same position", 30, |_| {
+        self.wait_for("all nodes to rest at the same position", |_| {
             let (epoch, seq) = level()?;
             let files = nodes.iter().map(|node| fs::read(node.file()).expect("read a data file"));
             let files = files.collect();

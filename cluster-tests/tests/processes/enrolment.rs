@@ -20,7 +20,9 @@ mod years;
 
 use std::fs;
 
-use hosts::{APP, Hosts, wait_for};
+use cluster_tests::wait;
+
+use hosts::{APP, Hosts};
 
 use crate::operation::guides::block;
 
@@ -44,7 +46,7 @@ fn the_five_lines_of_the_readme_survive_the_first_host() {
     }
 
     let stock = hosts.start(0, "python -m durus -s --file site.durus --port 2972");
-    wait_for("the stock server", || hosts.attempt(0, ": </dev/tcp/127.0.0.1/2972"));
+    wait::until_ok("the stock server", || hosts.attempt(0, ": </dev/tcp/127.0.0.1/2972"));
     let before = hosts.writers(0, "stock");
     hosts.refuses(0, serve, "a Durus server has it open");
     assert!(!hosts.path(0, "site.packmaster").exists());

@@ -6,17 +6,15 @@ mod ways_back;
 mod witness;
 
 use std::fs;
-use std::io::{BufRead, BufReader};
+use std::io::BufRead;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use cluster_tests::binary::packmaster;
+use cluster_tests::child::{Limited, Running};
 use cluster_tests::client::{Client, Loaded, record};
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::fixture::{Fixture, Place};
-
-/// A node that has lost its data counts only from the next epoch on, and such an epoch begins at most once a minute.
-const BACK_WITHIN_S: u64 = 90;
 
 fn commit(cluster: &Cluster, i: usize, data: &[u8]) {
     let mut client = Client::connect(cluster.nodes[i].durus).unwrap();
@@ -33,7 +31,7 @@ fn root(cluster: &Cluster, i: usize) -> Loaded {
 
 #[track_caller]
 fn wait_back(cluster: &Cluster) {
-    cluster.wait_for("all nodes to be in step", BACK_WITHIN_S, |cluster| {
+    cluster.wait_for("all nodes to be in step", |cluster| {
         cluster.try_status().ok().filter(|status| status.is_healthy() && status.is_level())
     });
 }
@@ -118,18 +116,18 @@ fn long_run_the_command_for_a_new_disk_waits_until_the_others_are_in_step() {
     cluster.advice(master, &format!("ctl member replace {name}"));
     cluster.stop(late);
     let is_behind = format!("{} is not in sync", cluster.nodes[late].name);
-    cluster.wait_for("a refusal", BACK_WITHIN_S, |cluster| {
+    cluster.wait_for("a refusal", |cluster| {
         let tried = cluster.ctl(&["member", "replace", &name, "--dry-run", "--timeout", "1s"]);
         (tried.code == Some(1) && tried.stderr.contains(&is_behind)).then_some(())
     });
 
     let mut line = cluster.shell(&format!("packmaster ctl member replace {name} --timeout 90s"));
-    let mut typed = line.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
-    let mut said = BufReader::new(typed.stderr.take().unwrap()).lines();
+    let mut typed = Running::start(line.stdout(Stdio::null()).stderr(Stdio::piped()));
+    let mut said = typed.take_stderr().lines();
     let first = said.next().unwrap().unwrap();
     assert!(first.starts_with("not yet"), "{first}");
     cluster.cont(late);
-    assert!(typed.wait().unwrap().success(), "{:?}", said.collect::<Vec<_>>());
+    assert!(typed.status_in_time().unwrap().success(), "{:?}", said.collect::<Vec<_>>());
     wait_back(&cluster);
     cluster.finish();
 }
@@ -148,12 +146,12 @@ fn the_command_for_a_new_disk_waits_for_its_first_heartbeat() {
     let line =
         format!("exec packmaster ctl member replace {name} --wait --timeout 90s --node {asked}");
     let mut typed =
-        cluster.shell(&line).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
-    let mut said = BufReader::new(typed.stderr.take().unwrap()).lines();
+        Running::start(cluster.shell(&line).stdout(Stdio::null()).stderr(Stdio::piped()));
+    let mut said = typed.take_stderr().lines();
     let first = said.next().unwrap().unwrap();
     assert!(first.starts_with("not yet"), "{first}");
     cluster.launch(lost);
-    assert!(typed.wait().unwrap().success(), "{:?}", said.collect::<Vec<_>>());
+    assert!(typed.status_in_time().unwrap().success(), "{:?}", said.collect::<Vec<_>>());
     wait_back(&cluster);
     assert_eq!(root(&cluster, lost), root(&cluster, master));
     cluster.finish();
@@ -172,7 +170,7 @@ fn new_disks_form_no_cluster_beside_a_survivor() {
     for i in [1, 2] {
         cluster.launch(i);
     }
-    let status = cluster.wait_for("both to see each other", 20, |cluster| {
+    let status = cluster.wait_for("both to see each other", |cluster| {
         let status = cluster.try_status_of(1).ok()?;
         status.node("n3").answering.then_some(status)
     });
@@ -180,7 +178,7 @@ fn new_disks_form_no_cluster_beside_a_survivor() {
     cluster.launch(0);
     for _ in 0..20 {
         let status =
-            cluster.wait_for("the survivor to answer", 20, |cluster| cluster.try_status_of(0).ok());
+            cluster.wait_for("the survivor to answer", |cluster| cluster.try_status_of(0).ok());
         assert!(status.master.is_none() && status.node("n1").seq > 0, "{status:#?}");
         std::thread::sleep(std::time::Duration::from_millis(100));
     }
@@ -204,7 +202,7 @@ fn data_is_not_called_safe_while_the_majority_includes_an_older_copy() {
     for _ in 0..2 {
         cluster.kill(1);
         [1, 2].into_iter().for_each(|i| cluster.launch(i));
-        cluster.wait_for("a master", 20, |cluster| {
+        cluster.wait_for("a master", |cluster| {
             cluster.try_status_of(1).ok().filter(|status| status.node("n3").in_step)
         });
         commit(&cluster, 1, b"newer");
@@ -213,7 +211,7 @@ fn data_is_not_called_safe_while_the_majority_includes_an_older_copy() {
     cluster.kill(1);
     put_back(&cluster, 2, &older);
     [1, 2].into_iter().for_each(|i| cluster.launch(i));
-    cluster.wait_for("the status to name the copy", 20, |cluster| {
+    cluster.wait_for("the status to name the copy", |cluster| {
         let shown = cluster.type_line("packmaster ctl status").stdout;
         shown.find("data depends on missing nodes").and(shown.find("node_quarantined: n3"))
     });
@@ -255,7 +253,7 @@ fn an_older_copy_of_a_directory_comes_back_by_itself() {
 /// Waits until exactly these nodes are members, and all of them are in step.
 #[track_caller]
 fn wait_members(cluster: &Cluster, names: &[&str]) {
-    cluster.wait_for("the members to change", BACK_WITHIN_S, |cluster| {
+    cluster.wait_for("the members to change", |cluster| {
         let status = cluster.try_status().ok().filter(|status| status.is_healthy())?;
         let now: Vec<&str> = status.nodes.iter().map(|node| node.name.as_str()).collect();
         let settled = |role: &str| ["master", "slave"].contains(&role);
@@ -275,7 +273,7 @@ fn add(cluster: &mut Cluster, i: usize) {
 fn remove(cluster: &mut Cluster, i: usize) {
     let name = cluster.nodes[i].name.clone();
     cluster.ctl(&["member", "remove", &name, "--force", "--reason", "test"]).done();
-    assert!(cluster.wait_ended(i, BACK_WITHIN_S).success(), "a removed node ends without an error");
+    assert!(cluster.wait_ended(i).success(), "a removed node ends without an error");
 }
 
 /// Every host is replaced, one after the other, while stock clients commit and pack. At the end, no first member is
@@ -352,9 +350,9 @@ fn one_node_grows_loses_its_disk_and_stays_alone_again() {
     cluster.kill(2);
     cluster.ctl(&["member", "remove", "n3", "--force", "--reason", "test", "--wait"]).done();
     cluster.launch(2);
-    assert!(cluster.wait_ended(2, 30).success());
+    assert!(cluster.wait_ended(2).success());
     cluster.ctl(&["member", "remove", "n2", "--force", "--reason", "test", "--wait"]).done();
-    assert!(cluster.wait_ended(1, 30).success());
+    assert!(cluster.wait_ended(1).success());
     commit(&cluster, 0, b"alone again");
     wait_members(&cluster, &["n1"]);
     fs::remove_dir_all(old).unwrap();
@@ -375,7 +373,7 @@ fn a_learner_serves_clients_and_delays_no_commit() {
     commit(&cluster, 0, b"without it");
     cluster.cont(3);
     cluster.ctl(&["member", "remove", "n4", "--wait"]).done();
-    assert!(cluster.wait_ended(3, 30).success());
+    assert!(cluster.wait_ended(3).success());
     wait_members(&cluster, &["n1", "n2", "n3"]);
     cluster.finish();
 }
@@ -441,7 +439,7 @@ fn all_nodes_move_at_once_and_again() {
         (0..3).for_each(|i| cluster.launch(i));
         cluster.wait_healthy();
         commit(&cluster, 0, round.as_bytes());
-        cluster.wait_for("the new addresses to be agreed", 20, |cluster| {
+        cluster.wait_for("the new addresses to be agreed", |cluster| {
             let list = cluster.ctl(&["member", "list"]).done().stdout;
             cluster.nodes.iter().all(|node| list.contains(&node.peer.to_string())).then_some(())
         });

@@ -10,18 +10,19 @@ pub mod host_socket;
 pub mod strangers;
 
 use std::io::{ErrorKind, Read, Write};
-use std::net::TcpStream;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 use std::{fs, thread};
 
 use cluster_tests::binary::packmaster;
-use cluster_tests::client::{Client, Committed, record};
+use cluster_tests::child::Limited;
+use cluster_tests::client::{Client, Committed, connect_tcp, record};
 use cluster_tests::cluster::{Builder, Certificates, Cluster};
 use cluster_tests::load::Load;
 use cluster_tests::permit;
 use cluster_tests::python;
+use cluster_tests::wait::LIMIT;
 use packmaster::proto::control::{Hello, Lane};
 use packmaster::security::{Credentials, Role, Stream};
 use prost::Message;
@@ -69,7 +70,7 @@ fn attack(port: u16, attacks: &[Attack]) -> Vec<String> {
             attempt
         })
         .collect();
-    let heard = python::run("strangers.py", &[&json!(attempts).to_string()], 30);
+    let heard = python::run("strangers.py", &[&json!(attempts).to_string()]);
     heard["answers"].as_array().expect("a list").iter().map(told).collect()
 }
 
@@ -228,7 +229,7 @@ fn with_openssl(dir: &Path) {
     let script = guide.split("```sh\n").nth(1).and_then(|rest| rest.split("```").next());
     let script = script.expect("the guide has a script").replace("shop", "test");
     let script = script + "certify bob spiffe://test/viewer/bob clientAuth\n";
-    let done = Command::new("sh").args(["-e", "-c", &script]).current_dir(dir).output();
+    let done = Command::new("sh").args(["-e", "-c", &script]).current_dir(dir).output_in_time();
     let done = done.expect("run a shell");
     assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
 }
@@ -251,7 +252,7 @@ fn certificates_of_openssl_alone_are_accepted() {
 
     // The revocation list of another authority.
     typed(&cluster, &format!("cd openssl && {REVOKE}"));
-    cluster.wait_for("the administrator to be refused", 60, |cluster| {
+    cluster.wait_for("the administrator to be refused", |cluster| {
         cluster.ctl(&["status"]).stderr.contains("was revoked").then_some(())
     });
     cluster.certificate = Some(dir.join("bob"));
@@ -314,13 +315,13 @@ fn long_run_renewed_certificates_are_used_without_losing_a_connection() {
         let nodes = cluster.try_status().ok()?.nodes;
         nodes.iter().map(|node| Some(node.certificate.as_ref()?.days_left)).collect()
     };
-    cluster.wait_for("the nodes to use the new certificates", 30, |cluster| {
+    cluster.wait_for("the nodes to use the new certificates", |cluster| {
         (days(cluster)? == [399; 3]).then_some(())
     });
 
     // Files that cannot be used change nothing.
     typed(&cluster, "echo nonsense >certs/node-n1/cert.pem");
-    let check = cluster.wait_for("the status to name the invalid file", 30, |cluster| {
+    let check = cluster.wait_for("the status to name the invalid file", |cluster| {
         let status = cluster.try_status().ok()?;
         assert_eq!(days(cluster)?, [399; 3]);
         let named =
@@ -336,7 +337,7 @@ fn long_run_renewed_certificates_are_used_without_losing_a_connection() {
     // The open connections began with the old certificate. New ones have the new certificate.
     let told = typed(&cluster, "packmaster cert revoke old.pem");
     assert!(told.contains("node n2 of cluster test: 1 certificate is revoked"), "{told}");
-    cluster.wait_for("the connections with it to end", 60, |cluster| {
+    cluster.wait_for("the connections with it to end", |cluster| {
         cluster.nodes[0].log_text().contains("its certificate was revoked").then_some(())
     });
     cluster.wait_healthy();
@@ -348,7 +349,7 @@ fn long_run_renewed_certificates_are_used_without_losing_a_connection() {
 fn admin_connection(cluster: &Cluster, i: usize, certificate: &Path) -> Stream {
     let credentials = Credentials::load(Some(certificate)).expect("read a certificate");
     let peer = cluster.nodes[i].peer;
-    let stream = TcpStream::connect(peer).expect("connect");
+    let stream = connect_tcp(peer).expect("connect");
     let mut stream = credentials.connect(&peer.to_string(), stream).expect("shake hands");
     let body = hello(0).encode_to_vec();
     let mut frame = u32::try_from(body.len()).expect("short").to_be_bytes().to_vec();
@@ -362,9 +363,9 @@ fn admin_connection(cluster: &Cluster, i: usize, certificate: &Path) -> Stream {
     stream
 }
 
-/// Whether the node ends this connection within `seconds`.
-fn ends_within(stream: &mut Stream, seconds: u64) -> bool {
-    stream.set_read_timeout(Duration::from_secs(seconds)).expect("set a timeout");
+/// Whether the node ends this connection within `limit`.
+fn ends_within(stream: &mut Stream, limit: Duration) -> bool {
+    stream.set_read_timeout(limit).expect("set a timeout");
     let has_waited = |kind| matches!(kind, ErrorKind::WouldBlock | ErrorKind::TimedOut);
     stream.read_exact(&mut [0]).is_err_and(|error| !has_waited(error.kind()))
 }
@@ -378,9 +379,12 @@ fn long_run_a_revoked_administrator_and_a_revoked_member_are_cut_off() {
     let short = certs.issue_for(Role::Admin, "short", Duration::from_secs(20));
     let mut open = [&ann, &vera, &short].map(|it| admin_connection(&cluster, 0, it));
     typed(&cluster, "packmaster cert revoke ann");
-    assert!(ends_within(&mut open[0], 60), "a revoked administrator stays connected");
-    assert!(ends_within(&mut open[2], 60), "an expired administrator stays connected");
-    assert!(!ends_within(&mut open[1], 10), "another administrator is disconnected");
+    assert!(ends_within(&mut open[0], LIMIT), "a revoked administrator stays connected");
+    assert!(ends_within(&mut open[2], LIMIT), "an expired administrator stays connected");
+    assert!(
+        !ends_within(&mut open[1], Duration::from_secs(10)),
+        "another administrator is disconnected"
+    );
     let tester = cluster.certificate.replace(ann);
     // The certificate's own directory has the list as well.
     let refused = cluster.ctl(&["status"]);
@@ -395,7 +399,7 @@ fn long_run_a_revoked_administrator_and_a_revoked_member_are_cut_off() {
     let master = cluster.master();
     let slave = cluster.nodes[(master + 1) % 3].name.clone();
     typed(&cluster, &format!("packmaster cert revoke {slave}"));
-    cluster.wait_for("the revoked member to be cut off", 60, |cluster| {
+    cluster.wait_for("the revoked member to be cut off", |cluster| {
         let status = cluster.try_status_of(master).ok()?;
         (!status.node(&slave).answering).then_some(())
     });
@@ -413,7 +417,7 @@ fn replace_files(cluster: &Cluster, i: usize, copy: &str) {
     let before = used();
     typed(cluster, &format!("cp {copy} certs/node-{}/", node.name));
     kill_process(node.pid().expect("it runs"), Signal::HUP).expect("send SIGHUP");
-    cluster.wait_for("the node to use the new files", 10, |_| (used() > before).then_some(()));
+    cluster.wait_for("the node to use the new files", |_| (used() > before).then_some(()));
 }
 
 /// The steps of deploy/guides/security.md.
@@ -437,7 +441,7 @@ fn long_run_the_authority_changes_node_by_node_while_clients_commit() {
     cluster.wait_healthy();
     (0..3).for_each(|i| replace_files(&cluster, i, "new/ca.pem"));
     // Connections that began with the old certificates are replaced.
-    cluster.wait_for("the old authority to count no longer", 60, |cluster| {
+    cluster.wait_for("the old authority to count no longer", |cluster| {
         let log = cluster.nodes[0].log_text();
         log.contains("its certificate was not issued by a trusted CA").then_some(())
     });
@@ -470,7 +474,7 @@ fn long_run_an_expired_member_keeps_its_connections() {
     let load = Load::start(&cluster, true);
 
     let before = lost_connections(&cluster);
-    let renew = cluster.wait_for("the status to say that it has expired", 60, |cluster| {
+    let renew = cluster.wait_for("the status to say that it has expired", |cluster| {
         let status = cluster.try_status().ok()?;
         let told = status.summary.contains(&format!("the certificate of {name} has expired"));
         let told = told && status.nodes.iter().all(|node| node.in_step);
@@ -504,15 +508,14 @@ fn an_open_peer_port_needs_a_decision() {
     let ended = Command::new(packmaster())
         .args(["node", "--set", &open, "--config"])
         .arg(&config)
-        .stdin(Stdio::null())
-        .output()
+        .output_in_time()
         .expect("start a node");
     let told = String::from_utf8_lossy(&ended.stderr);
     assert!(!ended.status.success() && told.contains("--set tls.mode=unprotected"), "{told}");
     cluster.set(&open);
     cluster.set("tls.mode=unprotected");
     cluster.launch(0);
-    cluster.wait_for("the status to say so", 10, |cluster| {
+    cluster.wait_for("the status to say so", |cluster| {
         let status = cluster.ctl(&["status"]);
         status.stdout.contains("unprotected").then_some(())
     });

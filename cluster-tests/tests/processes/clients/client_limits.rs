@@ -4,24 +4,21 @@
 
 use std::fs;
 use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use cluster_tests::client::{Client, Committed, Loaded, commit_data, record};
+use cluster_tests::client::{Client, Committed, Loaded, commit_data, connect_tcp, record};
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::permit;
 use cluster_tests::ports::allow_connections;
 
 use crate::support::common::connect;
 
-const SOON: Duration = Duration::from_secs(20);
-
 fn metric(cluster: &Cluster, name: &str, limit: &str) -> f64 {
     metric_of(cluster, 0, name, limit)
 }
 
 fn metric_of(cluster: &Cluster, node: usize, name: &str, limit: &str) -> f64 {
-    let mut page = TcpStream::connect(cluster.nodes[node].http).expect("connect to the HTTP port");
+    let mut page = connect_tcp(cluster.nodes[node].http).expect("connect to the HTTP port");
     page.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").expect("send a request");
     let mut answer = String::new();
     page.read_to_string(&mut answer).expect("read the answer");
@@ -32,7 +29,7 @@ fn metric_of(cluster: &Cluster, node: usize, name: &str, limit: &str) -> f64 {
 
 /// Checks that the line about this limit has the client's address and listener, and that one hit was counted.
 fn is_said_and_counted(cluster: &Cluster, limit: &str, from: &str) {
-    cluster.wait_for(limit, 20, |cluster| {
+    cluster.wait_for(limit, |cluster| {
         let log = cluster.nodes[0].log_text();
         let line = log.lines().find(|line| line.contains(&format!("limit: limits.{limit},")))?;
         assert!(
@@ -98,7 +95,7 @@ fn each_exceeded_limit_disconnects_the_client_and_is_logged_and_counted() {
         offender.sync().expect("sync");
         // The node may close the connection before it has read everything.
         let _ = offender.send(bytes);
-        assert!(offender.is_closed_within(SOON), "{limit}: the client is still connected");
+        assert!(offender.is_closed_soon(), "{limit}: the client is still connected");
         is_said_and_counted(&cluster, limit, &from);
         assert!(matches!(bystander.load(1).expect("load"), Loaded::Record(_)), "{limit}");
     }
@@ -107,9 +104,9 @@ fn each_exceeded_limit_disconnects_the_client_and_is_logged_and_counted() {
     let _held: Vec<Client> = (0..3).map(|_| connect(to)).collect();
     for _ in 0..40 {
         let mut refused = Client::connect_silent(to).expect("connect");
-        assert!(refused.is_closed_within(SOON), "a fifth client was accepted");
+        assert!(refused.is_closed_soon(), "a fifth client was accepted");
     }
-    cluster.wait_for("40 refused clients to be counted", 20, |cluster| {
+    cluster.wait_for("40 refused clients to be counted", |cluster| {
         (metric(cluster, "packmaster_limit_hits_total", "clients_max") == 40.0).then_some(())
     });
     cluster.wait_logged(0, "limits.clients_max,", 1);
@@ -128,7 +125,7 @@ fn a_pause_inside_a_command_disconnects_the_client_and_is_logged_and_counted() {
     let (mut bystander, mut offender) = (connect(to), connect(to));
     let from = offender.address().to_string();
     offender.send(b"L\0\0").expect("send");
-    assert!(offender.is_closed_within(SOON), "the client is still connected");
+    assert!(offender.is_closed_soon(), "the client is still connected");
     is_said_and_counted(&cluster, "command_max", &from);
     assert_eq!(metric(&cluster, "packmaster_limit", "command_max"), 1.0);
     assert_eq!(bystander.load(0).expect("load"), Loaded::NoSuchObject);
@@ -169,17 +166,17 @@ fn commits_and_input_that_wait_for_a_slow_disk_are_limited() {
     };
     let before = appended(&cluster);
     waits.send(&data).expect("send");
-    cluster.wait_for("the first commit to be appended", 20, |cluster| {
+    cluster.wait_for("the first commit to be appended", |cluster| {
         (appended(cluster) > before).then_some(())
     });
     second.send(&second_data).expect("send");
-    assert!(second.is_closed_within(SOON), "80 KiB of waiting commits were accepted");
+    assert!(second.is_closed_soon(), "80 KiB of waiting commits were accepted");
     is_said_and_counted(&cluster, "commits_waiting_bytes_max", &second_from);
     // A small commit still fits. What its client sends next waits with it.
     ahead.send(&commit_data(&[(3, record(3, b"small", &[]))])).expect("send");
     ahead.send(&vec![b'S'; 17 << 10]).expect("send");
     // The limit is checked when input arrives for a waiting commit. The node may have read both at once.
-    cluster.wait_for("17 KiB of waiting input to be refused", SOON.as_secs(), |_| {
+    cluster.wait_for("17 KiB of waiting input to be refused", |_| {
         (ahead.send(b"S").is_err() || ahead.is_closed_within(Duration::from_millis(100)))
             .then_some(())
     });
@@ -238,7 +235,7 @@ fn large_answers_are_sent_only_as_fast_as_the_client_reads() {
     assert!(most < 32 << 20, "the node held {} MiB more", most >> 20);
     // The third client reads at once.
     assert_eq!(quick.load_all(&[1; MANY]).expect("load").len(), MANY);
-    cluster.wait_for("the client that reads nothing to be disconnected", 15, |cluster| {
+    cluster.wait_for("the client that reads nothing to be disconnected", |cluster| {
         (metric(cluster, "packmaster_limit_hits_total", "command_max") == 1.0).then_some(())
     });
     assert_eq!(metric(&cluster, "packmaster_limit_hits_total", "session_bytes_max"), 0.0);
@@ -271,8 +268,8 @@ fn thousands_of_pack_requests_start_only_a_few_packs() {
         decisions.iter().filter(|told| told["what"] == "pack start").count()
     };
     // `P` is answered before the pack begins.
-    cluster.wait_for("a pack to begin", 30, |cluster| (started(cluster) > 0).then_some(()));
-    cluster.wait_for("the packs to end", 30, |cluster| {
+    cluster.wait_for("a pack to begin", |cluster| (started(cluster) > 0).then_some(()));
+    cluster.wait_for("the packs to end", |cluster| {
         let status = cluster.try_status().ok()?;
         status.is_level().then_some(())
     });
@@ -302,7 +299,7 @@ fn without_a_majority_a_waiting_client_is_disconnected_after_wait_max() {
     let since = Instant::now();
     client.send(b"C").expect("send");
     client.send(&commit_data(&[(1, record(1, b"y", &[]))])).expect("send");
-    assert!(client.is_closed_within(SOON));
+    assert!(client.is_closed_soon());
     assert!(since.elapsed() >= Duration::from_millis(1900), "{:?}", since.elapsed());
     assert!(!idle.is_closed_within(Duration::from_secs(1)), "an idle client was disconnected");
     let hits =
@@ -312,13 +309,13 @@ fn without_a_majority_a_waiting_client_is_disconnected_after_wait_max() {
     // The same applies to a node that has not been able to serve since its start.
     cluster.kill(last);
     cluster.launch(last);
-    let mut early = cluster.wait_for("the node to listen", 10, |cluster| {
+    let mut early = cluster.wait_for("the node to listen", |cluster| {
         Client::connect_silent(cluster.nodes[last].durus).ok()
     });
     let mut idle = Client::connect_silent(cluster.nodes[last].durus).expect("connect");
     let since = Instant::now();
     early.send(&[b"L", &[0; 8][..]].concat()).expect("send");
-    assert!(early.is_closed_within(SOON), "the client is still connected");
+    assert!(early.is_closed_soon(), "the client is still connected");
     assert!(since.elapsed() >= Duration::from_millis(1900), "{:?}", since.elapsed());
     assert!(!idle.is_closed_within(Duration::from_secs(1)), "an idle client was disconnected");
     cluster.wait_logged(last, "limit: limits.wait_max,", 2);
@@ -375,7 +372,7 @@ fn long_run_five_thousand_idle_clients_need_less_than_500_mib() {
         assert_eq!(busy.commit(&records).expect("commit"), Committed::Yes);
     }
     drop(busy);
-    cluster.wait_for("the busy client to be gone", 30, |cluster| {
+    cluster.wait_for("the busy client to be gone", |cluster| {
         (cluster.wait_healthy().nodes[0].clients as usize == MANY).then_some(())
     });
     let with = resident_bytes(&cluster);
@@ -401,7 +398,7 @@ fn log_says_if_clients_max_exceeds_the_open_files_limit() {
     few_files.args(["--nofile=300:600", "--"]).arg(cluster_tests::binary::packmaster());
     cluster.launch_by(0, few_files);
     cluster.wait_healthy();
-    let line = cluster.wait_for("the warning in the log", 30, |cluster| {
+    let line = cluster.wait_for("the warning in the log", |cluster| {
         let log = cluster.nodes[0].log_text();
         log.lines().find(|line| line.contains("limits.clients_max cannot be met")).map(String::from)
     });

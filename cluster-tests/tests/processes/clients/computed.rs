@@ -73,7 +73,7 @@ fn of_two_transactions_that_exclude_each_other_only_one_is_stored() {
         assert_eq!(buyer.run(&format!("c.abort(); root['orders']['n'] += {TOTAL}")), "done");
         // The buyer is told of this change when it begins its commit, and then waits for a line.
         seller.commit("root['price']['currency'] = 'USD'");
-        cluster.wait_for("the proxy to have the change", 30, |cluster| {
+        cluster.wait_for("the proxy to have the change", |cluster| {
             (proxy.status()["seq"].as_u64() == seq(cluster).parse().ok()).then_some(())
         });
         let commit = "handle = c._handle_invalidations; \

@@ -31,7 +31,7 @@ fn long_run_promotes_lose_no_update_of_contending_clients() {
         let mut clients = Workload::start("contend.py", &args);
         while promotes < PROMOTES {
             let wanted = cluster.committed_seq() + COMMITS_BETWEEN;
-            cluster.wait_for("commits", 60, |cluster| {
+            cluster.wait_for("commits", |cluster| {
                 (clients.has_ended() || cluster.committed_seq() >= wanted).then_some(())
             });
             let transfer_target = (cluster.master() + 1) % 3;
@@ -41,7 +41,7 @@ fn long_run_promotes_lose_no_update_of_contending_clients() {
             }
             promotes += 1;
         }
-        let said = clients.finish(60);
+        let said = clients.finish();
         println!("{said}");
         let count = |key: &str| said[key].as_u64().expect("the result has this count");
         least += count("least");

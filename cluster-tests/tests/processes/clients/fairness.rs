@@ -9,6 +9,7 @@ use cluster_tests::client::{Busy, Client, Committed, Loaded, record};
 use cluster_tests::cluster::Cluster;
 use cluster_tests::permit;
 use cluster_tests::python;
+use cluster_tests::wait::LONG_LIMIT;
 
 use crate::support::common::connect;
 
@@ -99,7 +100,11 @@ fn long_run_a_large_commit_causes_at_most_three_conflicts_in_a_row() {
     let master = cluster.master();
     let port = |node: usize| cluster.nodes[node % 3].durus.port().to_string();
     for (large, small) in [(master, master), (master, master + 1), (master + 2, master)] {
-        let said = python::run("conflicts.py", &[&port(large), &port(small), MEGABYTES], 120);
+        let said = python::run_within(
+            "conflicts.py",
+            &[&port(large), &port(small), MEGABYTES],
+            LONG_LIMIT,
+        );
         println!("large at n{}, small at n{}: {said}", large % 3 + 1, small % 3 + 1);
         let row = said["row"].as_u64().expect("the result has a number");
         assert!(row <= 3, "{row} conflicts in a row: {said}");

@@ -3,15 +3,16 @@
 //! be no election.
 
 use std::path::Path;
-use std::time::Instant;
 use std::{fs, thread};
 
+use cluster_tests::child::Limited;
 use cluster_tests::client::{Client, Committed, Loaded, record};
 use cluster_tests::cluster::{Builder, Cluster, command_on};
 use cluster_tests::fixture::print;
 use cluster_tests::net::Net;
 use cluster_tests::permit;
 use cluster_tests::python::Workload;
+use cluster_tests::wait::LONG_LIMIT;
 use serde_json::{Value, json};
 
 const MIB: u64 = 1 << 20;
@@ -25,7 +26,7 @@ fn store(cluster: &Cluster, host: &[String], write: usize, read: usize, sizes: &
     let sizes: Vec<String> = sizes.iter().map(u64::to_string).collect();
     let mut args = vec!["--write", &write, "--read", &read];
     args.extend(sizes.iter().map(String::as_str));
-    let said = Workload::start_on(host, "large.py", &args).finish(120);
+    let said = Workload::start_on(host, "large.py", &args).finish_within(LONG_LIMIT);
     assert_eq!(said["wrong"], json!([]), "{said}");
     said
 }
@@ -38,7 +39,7 @@ fn epoch(cluster: &Cluster) -> u64 {
 fn sent(cluster: &Cluster, host: usize) -> u64 {
     let output = command_on(&cluster.host(host), Path::new("cat"))
         .arg("/sys/class/net/eth0/statistics/tx_bytes")
-        .output();
+        .output_in_time();
     let text = String::from_utf8(output.expect("run cat").stdout).expect("the output is UTF-8");
     text.trim().parse().unwrap_or_else(|e| panic!("{text:?} is not a number of bytes: {e}"))
 }
@@ -63,12 +64,10 @@ fn long_run_large_commits_reach_all_nodes_also_one_that_was_down() {
     // The late node fetches the old transactions in pieces that are shorter than a transaction.
     cluster.kill(other);
     store(&cluster, &[], slave, master, &[20 * MIB, MIB]);
-    let pack_began = Instant::now();
-    cluster.ctl(&["pack", "--wait", "--timeout", "60s"]).done();
+    cluster.ctl(&["pack", "--wait"]).done();
     // The late node repeats the pack's work at a low priority, which takes as long as the machine's load allows.
-    let limit_s = 60 + 2 * pack_began.elapsed().as_secs();
     cluster.launch(other);
-    cluster.wait_for("the late node in the new generation", limit_s, |cluster| {
+    cluster.wait_for_within("the late node in the new generation", LONG_LIMIT, |cluster| {
         let status = cluster.try_status().ok()?;
         let flipped = status.nodes.iter().all(|node| node.generation == 2);
         (flipped && status.is_healthy() && status.is_level()).then_some(())
@@ -143,7 +142,7 @@ fn reads_do_not_wait_for_a_large_commit_on_a_slow_line() {
     // The commit goes from the client's node to the master, and then to the other slave.
     for (from, to) in [(slave, master), (master, other)] {
         let before = lines.carried(from, to);
-        cluster.wait_for("the commit to be under way", 60, |_| {
+        cluster.wait_for("the commit to be under way", |_| {
             (lines.carried(from, to) > before + MIB / 4).then_some(())
         });
         for node in [slave, master, other] {

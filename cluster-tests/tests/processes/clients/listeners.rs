@@ -8,16 +8,17 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
 use cluster_tests::binary::packmaster;
-use cluster_tests::client::Client;
+use cluster_tests::child::{Limited, Running};
+use cluster_tests::client::{Client, connect_tcp};
 use cluster_tests::cluster::{Builder, Cluster};
+use cluster_tests::wait;
 use cluster_tests::{python, stock};
 
 /// A stock client increments a number through this address, and returns it.
 fn count(address: &str) -> u64 {
-    python::run("address.py", &[address], 60)["n"].as_u64().expect("the result has a number")
+    python::run("address.py", &[address])["n"].as_u64().expect("the result has a number")
 }
 
 fn single(listen: &[&str]) -> Builder {
@@ -58,8 +59,8 @@ fn all_listen_addresses_serve_the_same_database() {
     let nonsense = "import socket, sys; s = socket.socket(socket.AF_UNIX); s.connect(sys.argv[1]); s.send(b'?'); \
         s.recv(1)";
     let mut python = Command::new(stock::python());
-    assert!(python.args(["-c", nonsense, path]).status().expect("run python").success());
-    cluster.wait_for("a line about the invalid command", 20, |cluster| {
+    assert!(python.args(["-c", nonsense, path]).status_in_time().expect("run python").success());
+    cluster.wait_for("a line about the invalid command", |cluster| {
         let log = cluster.nodes[0].log_text();
         let line = log.lines().find(|line| line.contains("unknown command byte 0x3f"))?;
         assert!(
@@ -88,8 +89,7 @@ fn a_client_that_has_ended_its_side_gets_all_answers() {
         let address = format!("127.0.0.1:{}", node.durus.port());
         count(&address);
         let ask = |question: &[u8]| {
-            let mut stream = TcpStream::connect(node.durus).expect("connect");
-            stream.set_read_timeout(Some(Duration::from_secs(20))).expect("set a timeout");
+            let mut stream = connect_tcp(node.durus).expect("connect");
             stream.write_all(question).expect("send the commands");
             stream.shutdown(Shutdown::Write).expect("end this side of the connection");
             let mut answer = Vec::new();
@@ -114,8 +114,7 @@ fn a_cluster_works_with_ipv6_addresses() {
     for (n, node) in (1..).zip(&cluster.nodes) {
         assert_eq!(count(&node.durus.to_string()), n);
     }
-    let mut page =
-        std::net::TcpStream::connect(cluster.nodes[0].http).expect("connect to the HTTP port");
+    let mut page = connect_tcp(cluster.nodes[0].http).expect("connect to the HTTP port");
     std::io::Write::write_all(&mut page, b"GET /health HTTP/1.0\r\n\r\n").expect("send a request");
     let mut answer = String::new();
     std::io::Read::read_to_string(&mut page, &mut answer).expect("read the answer");
@@ -225,7 +224,7 @@ fn a_socket_from_systemd_that_does_not_listen_is_refused() {
     let mut cluster = Builder::default().nodes(1).prepare();
     let port = cluster.nodes[0].durus.port().to_string();
     cluster.launch_by(0, activated(&[port, format!("!{path}")]));
-    let status = cluster.wait_ended(0, 20);
+    let status = cluster.wait_ended(0);
     let log = cluster.nodes[0].log_text();
     let said =
         log.contains("socket 2 passed by systemd is a connection") && log.contains("Accept=no");
@@ -240,7 +239,7 @@ fn refused(settings: &[String], said: &str) {
     }
     let mut cluster = builder.prepare();
     cluster.launch(0);
-    let status = cluster.wait_ended(0, 20);
+    let status = cluster.wait_ended(0);
     let log = cluster.nodes[0].log_text();
     assert!(!status.success() && log.contains(said), "{status}: {log}");
 }
@@ -271,12 +270,12 @@ fn durus_stop_works_only_with_allow_quit() {
         let port = cluster.nodes[0].durus.port().to_string();
         let mut stop = Command::new(stock::python());
         stop.args(["-m", "durus", "-s", "--stop", "--port", &port]).stdout(Stdio::null());
-        stop.stderr(Stdio::null()).status().expect("run a stock stop").success()
+        stop.stderr(Stdio::null()).status_in_time().expect("run a stock stop").success()
     };
     let mut cluster = Builder::default().nodes(1).set("limits.allow_quit=true").start();
     count(&cluster.nodes[0].durus.to_string());
     assert!(stop(&cluster));
-    let status = cluster.wait_ended(0, 20);
+    let status = cluster.wait_ended(0);
     assert!(status.success(), "{status}");
     cluster.launch(0);
     cluster.wait_healthy();
@@ -287,7 +286,7 @@ fn durus_stop_works_only_with_allow_quit() {
     let mut bystander = Client::connect(cluster.nodes[0].durus).expect("connect");
     let mut quitter = Client::connect(cluster.nodes[0].durus).expect("connect");
     quitter.send(b"Q").expect("send");
-    assert!(quitter.is_closed_within(Duration::from_secs(20)));
+    assert!(quitter.is_closed_soon());
     bystander.sync().expect("the other client can continue");
     cluster.wait_logged(0, "limits.allow_quit", 1);
     cluster.finish();
@@ -310,23 +309,19 @@ fn config_single_replaces_a_stock_server() {
     for (option, index) in [("--peer", 1), ("--http", 2)] {
         config.arg(option).arg(format!("127.0.0.1:{}", ports.port(index)));
     }
-    let printed = config.output().expect("print a configuration");
+    let printed = config.output_in_time().expect("print a configuration");
     assert!(printed.status.success(), "{}", String::from_utf8_lossy(&printed.stderr));
     let toml = dir.path().join("packmaster.toml");
     fs::write(&toml, &printed.stdout).expect("write the configuration");
     let mut node = Command::new(packmaster());
     node.args(["node", "--config"]).arg(&toml).stderr(Stdio::null());
-    let mut node = node.spawn().expect("start the node");
-    let deadline = std::time::Instant::now() + Duration::from_secs(20);
-    while std::net::TcpStream::connect(("127.0.0.1", port)).is_err() {
-        assert!(std::time::Instant::now() < deadline, "the node does not listen");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    let mut node = Running::start(&mut node);
+    wait::until("the node to listen", || TcpStream::connect(("127.0.0.1", port)).ok());
     assert_eq!(count(&format!("127.0.0.1:{port}")), 2, "the node must continue the stock database");
     let mut stop = Command::new(stock::python());
     stop.args(["-m", "durus", "-s", "--stop", "--port", &port.to_string()]);
-    assert!(stop.stderr(Stdio::null()).status().expect("run a stock stop").success());
-    assert!(stock::ends_within(&mut node, Duration::from_secs(20)));
+    assert!(stop.stderr(Stdio::null()).status_in_time().expect("run a stock stop").success());
+    node.status_in_time().expect("the node stops");
     assert_eq!(fs::read(&file).expect("read the stock file"), before, "the stock file was changed");
     // Stock Durus must be able to serve the node's file afterwards.
     let theirs = stock::Server::start(&dir.path().join("site.packmaster/current.durus"), port);

@@ -2,12 +2,12 @@
 //! it in `stock_suite.rs`.
 
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::process::Command;
 use std::time::Duration;
 
 use cluster_tests::binary::packmaster;
-use cluster_tests::client::{Busy, Client, Committed, Loaded, commit_data, record};
+use cluster_tests::client::{Busy, Client, Committed, Loaded, commit_data, connect_tcp, record};
 use cluster_tests::cluster::{Builder, Certificates, Cluster};
 use cluster_tests::permit;
 use cluster_tests::ports::{Ports, allow_connections};
@@ -20,8 +20,6 @@ use serde_json::{Value, json};
 
 use crate::support::common::connect;
 
-const SOON: Duration = Duration::from_secs(20);
-
 /// Creates the objects 0 to 9. The root refers to all but the last one.
 fn fill(to: SocketAddr) -> Client {
     let mut client = connect(to);
@@ -33,7 +31,7 @@ fn fill(to: SocketAddr) -> Client {
 }
 
 fn page(from: SocketAddr, path: &str) -> String {
-    let (mut stream, mut text) = (TcpStream::connect(from).unwrap(), String::new());
+    let (mut stream, mut text) = (connect_tcp(from).unwrap(), String::new());
     write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").unwrap();
     stream.read_to_string(&mut text).unwrap();
     text
@@ -55,7 +53,7 @@ fn greet_as_proxy(stream: &mut (impl Read + Write)) -> Hello {
 }
 
 fn wait_until(cluster: &Cluster, what: &str, mut is_so: impl FnMut() -> bool) {
-    cluster.wait_for(what, SOON.as_secs(), |_| is_so().then_some(()));
+    cluster.wait_for(what, |_| is_so().then_some(()));
 }
 
 fn proxies(cluster: &Cluster) -> Value {
@@ -67,7 +65,7 @@ fn answers_across_a_kill_equal_those_of_a_node_that_lived() {
     let mut cluster = Cluster::start();
     let proxy = Proxy::start(&cluster, &[]);
     let master = cluster.master();
-    let victim = cluster.wait_for("a slave", SOON.as_secs(), |cluster| {
+    let victim = cluster.wait_for("a slave", |cluster| {
         Some(proxy.followed(cluster)).filter(|node| *node != master)
     });
     let lives = cluster.nodes[master].durus;
@@ -234,7 +232,7 @@ fn only_the_certificate_of_a_proxy_is_let_in_and_it_allows_nothing_else() {
     for role in [Role::Client, Role::Viewer, Role::Admin, Role::Proxy] {
         let credentials =
             packmaster::security::Credentials::load(Some(&certs.issue(role, "eve"))).unwrap();
-        let mut stream = credentials.connect("", TcpStream::connect(node).unwrap()).unwrap();
+        let mut stream = credentials.connect("", connect_tcp(node).unwrap()).unwrap();
         assert_eq!(greet_as_proxy(&mut stream).refused.is_empty(), role == Role::Proxy, "{role:?}");
     }
     cluster.certificate = Some(own);
@@ -248,25 +246,21 @@ fn a_draining_proxy_frees_its_address_keeps_its_clients_and_then_leaves_the_clus
     let mut old = Proxy::start(&cluster, &["--set", "drain=1h"]);
     let mut stays = fill(old.address);
     old.signal(Signal::TERM);
-    wait_until(&cluster, "the address to be free", || TcpStream::connect(old.address).is_err());
+    wait_until(&cluster, "the address to be free", || connect_tcp(old.address).is_err());
     let mut new =
         Proxy::start(&cluster, &["--listen", &old.address.to_string(), "--set", "drain=0s"]);
     stays.store(1, b"still served");
     drop(stays);
-    assert!(
-        cluster.wait_for("the old proxy to end", 20, |_| old.child.try_wait().unwrap()).success()
-    );
+    assert!(cluster.wait_for("the old proxy to end", |_| old.child.try_wait().unwrap()).success());
 
     let [mut idle, mut commits] = [(); 2].map(|()| connect(old.address));
     commits.send(b"C").unwrap();
     assert_eq!(commits.receive().unwrap(), [0; 4]);
     new.signal(Signal::TERM);
-    assert!(idle.is_closed_within(SOON));
+    assert!(idle.is_closed_soon());
     commits.send(&commit_data(&[(1, record(1, b"last", &[]))])).unwrap();
     assert_eq!(commits.receive().unwrap(), *b"O");
-    assert!(
-        cluster.wait_for("the new proxy to end", 20, |_| new.child.try_wait().unwrap()).success()
-    );
+    assert!(cluster.wait_for("the new proxy to end", |_| new.child.try_wait().unwrap()).success());
     let none = json!({"connected": [], "silent": 0});
     wait_until(&cluster, "a status without proxies", || proxies(&cluster) == none);
     cluster.finish();
@@ -280,9 +274,7 @@ fn a_proxy_leaves_the_cluster_although_a_client_never_finishes_its_commit() {
     stuck.send(b"C").unwrap();
     assert_eq!(stuck.receive().unwrap(), [0; 4]);
     proxy.signal(Signal::TERM);
-    assert!(
-        cluster.wait_for("the proxy to end", 60, |_| proxy.child.try_wait().unwrap()).success()
-    );
+    assert!(cluster.wait_for("the proxy to end", |_| proxy.child.try_wait().unwrap()).success());
     let none = json!({"connected": [], "silent": 0});
     wait_until(&cluster, "a status without proxies", || proxies(&cluster) == none);
     cluster.finish();
@@ -365,9 +357,7 @@ fn signals_during_a_reload_do_not_end_the_proxy() {
     hangups.finish();
     drop(client);
     proxy.signal(Signal::TERM);
-    assert!(
-        cluster.wait_for("the proxy to end", 20, |_| proxy.child.try_wait().unwrap()).success()
-    );
+    assert!(cluster.wait_for("the proxy to end", |_| proxy.child.try_wait().unwrap()).success());
     cluster.finish();
 }
 
@@ -403,7 +393,7 @@ fn a_proxy_cannot_take_the_id_of_a_node() {
     use packmaster::proto::proxy::link_message::Kind;
     use packmaster::proto::proxy::{Follow, LinkMessage};
     let cluster = Builder::default().nodes(1).start();
-    let mut stream = TcpStream::connect(cluster.nodes[0].peer).unwrap();
+    let mut stream = connect_tcp(cluster.nodes[0].peer).unwrap();
     let follow = Follow { proxy: greet_as_proxy(&mut stream).boot, ..Follow::default() };
     send(&mut stream, &LinkMessage { incarnation: 1, kind: Some(Kind::Follow(follow)) });
     wait_until(&cluster, "the refusal", || {

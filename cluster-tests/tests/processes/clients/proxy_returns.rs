@@ -4,7 +4,6 @@
 use std::fs;
 use std::net::SocketAddr;
 use std::process::Command;
-use std::time::Duration;
 
 use cluster_tests::binary::packmaster;
 use cluster_tests::client::{Client, Committed, Loaded, commit_data, record};
@@ -13,8 +12,6 @@ use cluster_tests::proxy::Proxy;
 use rustix::process::Signal;
 
 use crate::support::common::connect;
-
-const SOON: Duration = Duration::from_secs(30);
 
 fn holds(oid: u64, data: &[u8]) -> Loaded {
     Loaded::Record(record(oid, data, &[]))
@@ -31,7 +28,7 @@ fn fill(to: SocketAddr) -> Client {
 }
 
 fn wait_until(cluster: &Cluster, what: &str, mut is_so: impl FnMut() -> bool) {
-    cluster.wait_for(what, SOON.as_secs(), |_| is_so().then_some(()));
+    cluster.wait_for(what, |_| is_so().then_some(()));
 }
 
 /// Kills all nodes, runs `command` with each data directory in `$d`, and starts them again.
@@ -69,7 +66,7 @@ fn put_back_under_a_proxy(mut cluster: Cluster, meanwhile: impl Fn(&mut Cluster)
     proxy.signal(Signal::CONT);
     let answer = client.receive::<1>();
     assert!(answer.is_err(), "the commit is answered with {answer:?}");
-    assert!(client.is_closed_within(SOON));
+    assert!(client.is_closed_soon());
 
     proxy.followed(&cluster);
     let mut later = connect(proxy.address);
@@ -122,7 +119,7 @@ fn a_reloaded_proxy_still_notices_a_lost_history() {
     restart_all(&mut cluster, PUT_BACK);
     grow(&mut cluster);
     proxy.signal(Signal::CONT);
-    assert!(client.is_closed_within(SOON));
+    assert!(client.is_closed_soon());
     cluster.finish();
 }
 
@@ -149,7 +146,7 @@ fn oids_of_a_lost_history_are_not_used_although_the_position_is_proved() {
     drop(direct);
     restart_all(&mut cluster, "true");
     proxy.signal(Signal::CONT);
-    assert!(client.is_closed_within(SOON));
+    assert!(client.is_closed_soon());
     cluster.finish();
 }
 
@@ -174,7 +171,7 @@ fn a_proxy_outlives_every_node_of_its_list_also_through_a_reload_and_a_restart()
         fs::read_to_string(&file).is_ok_and(|text| text.contains(&last))
     });
     cluster.ctl(&["member", "remove", "n1", "--force", "--reason", "test", "--wait"]).done();
-    cluster.wait_ended(0, SOON.as_secs());
+    cluster.wait_ended(0);
     client.store(1, b"without its list");
 
     fs::rename(&file, file.with_extension("aside")).unwrap();
@@ -204,7 +201,7 @@ fn a_reload_passes_on_commands_that_wait_for_a_node() {
     taker.send(b"N").unwrap();
     // This one has never had a node.
     let fresh = Proxy::launch(&cluster, Command::new(packmaster()), &[]);
-    let mut early = cluster.wait_for("a listener", SOON.as_secs(), |_| {
+    let mut early = cluster.wait_for("a listener", |_| {
         Client::connect_silent(fresh.address).ok().filter(|_| !fresh.status().is_null())
     });
     early.send(b"S").unwrap();
@@ -255,10 +252,10 @@ fn a_proxy_that_reaches_only_another_cluster_says_so_everywhere() {
     let mut client = fill(proxy.address);
     let misnamed = Proxy::launch(&cluster, Command::new(packmaster()), &["--set", "cluster=other"]);
     restart_all(&mut cluster, "mv $d $d.own");
-    assert!(client.is_closed_within(SOON));
+    assert!(client.is_closed_soon());
     for proxy in [&proxy, &misnamed] {
         wait_until(&cluster, "its status", || proxy.status()["other_cluster"] == true);
-        assert!(Client::connect_silent(proxy.address).unwrap().is_closed_within(SOON));
+        assert!(Client::connect_silent(proxy.address).unwrap().is_closed_soon());
     }
     wait_until(&cluster, "the cluster's status", || {
         cluster.ctl(&["status"]).json()["proxies"]["of_other_cluster"][0] == "web1 (127.0.0.1)"

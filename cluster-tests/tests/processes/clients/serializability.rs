@@ -13,6 +13,7 @@ use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::fixture::print;
 use cluster_tests::permit;
 use cluster_tests::python::{self, Workload};
+use cluster_tests::wait::LONG_LIMIT;
 use packmaster_sim::rng::Rng;
 
 const CLIENTS: usize = 6;
@@ -27,7 +28,7 @@ fn state(cluster: &Cluster, node: usize, make: bool) -> String {
     let port = cluster.nodes[node].durus.port().to_string();
     let mut args = vec!["--port", &port];
     args.extend(make.then_some("--make"));
-    python::run("accounts.py", &args, 60).to_string()
+    python::run("accounts.py", &args).to_string()
 }
 
 /// Kills or freezes a node, promotes a slave, or packs.
@@ -89,7 +90,7 @@ fn round(cluster: &mut Cluster, number: u64, rng: &mut Rng) -> serde_json::Value
         disturb(cluster, rng);
     }
     for client in clients {
-        let said = client.finish(60);
+        let said = client.finish();
         assert_eq!(said["errors"], serde_json::json!([]), "a client saw an unexpected error");
     }
     let last = state(cluster, 0, false);
@@ -99,7 +100,7 @@ fn round(cluster: &mut Cluster, number: u64, rng: &mut Rng) -> serde_json::Value
     fs::write(&states, format!("{first}\n{last}\n")).expect("write the states");
     let mut args = vec!["--spoil", &states];
     args.extend(records.iter().map(String::as_str));
-    let judged = python::run("serializability.py", &args, 300);
+    let judged = python::run_within("serializability.py", &args, LONG_LIMIT);
     print(&format!("serializability: round {number}: {judged}"));
     assert!(judged["committed"].as_u64() >= Some(COMMITTED_MIN), "too few commits to judge");
     judged

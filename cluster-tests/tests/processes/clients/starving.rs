@@ -4,6 +4,7 @@ use cluster_tests::cluster::Cluster;
 use cluster_tests::permit;
 use cluster_tests::proxy::Proxy;
 use cluster_tests::python;
+use cluster_tests::wait::LONG_LIMIT;
 
 /// Eight conflicts before a client counts as starving, four in which its reservations grow to seconds, and as many
 /// again for a machine whose speed changes.
@@ -21,7 +22,7 @@ fn long_run_a_large_commit_gets_through_the_master_a_slave_and_a_proxy() {
         let (slow, fast) = (slow.to_string(), fast.to_string());
         let args =
             ["--write", &slow, "--read", &fast, "--attempts", ATTEMPTS_MAX, "2000000", "2000000"];
-        let said = python::run("large.py", &args, 300);
+        let said = python::run_within("large.py", &args, LONG_LIMIT);
         println!("{slow}: {said}");
         let count = |key: &str| said[key].as_u64().expect("the result has this count");
         assert_eq!(count("large"), 2, "{slow}: {said}");

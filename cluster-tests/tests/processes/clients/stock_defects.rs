@@ -11,17 +11,18 @@ use std::path::Path;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use cluster_tests::child::Limited;
 use cluster_tests::client::{Busy, Client, Committed, Loaded, commit_data, record};
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::disks::SlowDisk;
 use cluster_tests::permit;
 use cluster_tests::ports::{Ports, allow_connections};
+use cluster_tests::wait::{self, LIMIT};
 use cluster_tests::{python, stock};
 use packmaster_sim::chaincheck::check_file;
 
 use tempfile::TempDir;
 
-const PATIENCE: Duration = Duration::from_secs(30);
 /// How long a test watches a stock server that must not pack.
 const WATCHED: Duration = Duration::from_secs(4);
 /// An oid that was given to no client.
@@ -90,14 +91,8 @@ fn is_gone(client: &mut Client, oid: u64) -> bool {
 
 /// Waits until a new client finds that the object is gone.
 fn wait_until_gone(to: SocketAddr, oid: u64, patience: Duration) -> bool {
-    let deadline = Instant::now() + patience;
-    while Instant::now() < deadline {
-        if is_gone(&mut Client::connect(to).expect("connect"), oid) {
-            return true;
-        }
-        sleep(Duration::from_millis(50));
-    }
-    false
+    let look = || is_gone(&mut Client::connect(to).expect("connect"), oid).then_some(());
+    wait::within(patience, look).is_some()
 }
 
 fn pack(client: &mut Client) {
@@ -117,11 +112,11 @@ fn d1_an_invalid_request_ends_its_connection_only() {
         let mut theirs = Stock::new();
         fill(&mut theirs.client(), 3);
         theirs.client().send(&bytes).expect("send");
-        assert!(theirs.server.ends_within(PATIENCE), "stock Durus survives {what}");
+        assert!(theirs.server.ends_within(LIMIT), "stock Durus survives {what}");
 
         let mut offender = client(&cluster);
         offender.send(&bytes).expect("send");
-        assert!(offender.is_closed_within(PATIENCE), "{what}");
+        assert!(offender.is_closed_soon(), "{what}");
         goes_on(&mut bystander);
     }
     unharmed(cluster);
@@ -132,7 +127,7 @@ fn d1_a_pack_of_a_broken_database_ends_no_node() {
     // A database without a root.
     let mut theirs = Stock::new();
     theirs.client().send(b"P").expect("request a pack");
-    assert!(theirs.server.ends_within(PATIENCE), "stock Durus survives a pack without a root");
+    assert!(theirs.server.ends_within(LIMIT), "stock Durus survives a pack without a root");
     let cluster = one_node();
     let mut ours = client(&cluster);
     pack(&mut ours);
@@ -147,12 +142,12 @@ fn d1_a_pack_of_a_broken_database_ends_no_node() {
     fill(&mut their_client, 3);
     assert_eq!(their_client.commit(&dangling).expect("store"), Committed::Yes);
     their_client.send(b"P").expect("request a pack");
-    assert!(theirs.server.ends_within(PATIENCE), "stock Durus survives a dangling reference");
+    assert!(theirs.server.ends_within(LIMIT), "stock Durus survives a dangling reference");
 
     assert_eq!(ours.commit(&dangling).expect("store"), Committed::Yes);
     pack(&mut ours);
     let address = cluster.nodes[0].durus;
-    assert!(wait_until_gone(address, 3, Duration::from_secs(20)), "the pack did not happen");
+    assert!(wait_until_gone(address, 3, LIMIT), "the pack did not happen");
     assert!(!is_gone(&mut ours, 2));
     goes_on(&mut ours);
     unharmed(cluster);
@@ -172,7 +167,7 @@ fn d1_a_commit_to_a_read_only_file_is_stored_in_the_copy() {
         stock::Server::start_with(&file, ports.port(0), |command| _ = command.arg("--readonly"));
     let mut theirs = Client::connect(server.address).expect("connect to stock Durus");
     assert!(theirs.commit(&[root([1])]).is_err());
-    assert!(server.ends_within(PATIENCE), "stock Durus survives a commit to a read-only file");
+    assert!(server.ends_within(LIMIT), "stock Durus survives a commit to a read-only file");
 
     let cluster = Builder::default().import(&file).start();
     let mut ours = client(&cluster);
@@ -191,12 +186,12 @@ fn long_run_d2_more_connections_than_select_can_handle() {
     const MANY: usize = 1100;
     allow_connections(MANY);
     let connect = |to: SocketAddr| -> Vec<TcpStream> {
-        let all = (0..MANY).map(|_| TcpStream::connect_timeout(&to, PATIENCE));
+        let all = (0..MANY).map(|_| TcpStream::connect_timeout(&to, LIMIT));
         all.map_while(Result::ok).collect()
     };
     let mut theirs = Stock::new();
     let held = connect(theirs.server.address);
-    assert!(theirs.server.ends_within(PATIENCE), "stock Durus survives {} connections", held.len());
+    assert!(theirs.server.ends_within(LIMIT), "stock Durus survives {} connections", held.len());
     drop(held);
 
     let cluster = one_node();
@@ -204,7 +199,7 @@ fn long_run_d2_more_connections_than_select_can_handle() {
     fill(&mut bystander, 3);
     let held = connect(cluster.nodes[0].durus);
     assert_eq!(held.len(), MANY);
-    cluster.wait_for("every connection", 10, |cluster| {
+    cluster.wait_for("every connection", |cluster| {
         (cluster.try_status().ok()?.nodes[0].clients > MANY as u64).then_some(())
     });
     goes_on(&mut bystander);
@@ -233,7 +228,7 @@ fn long_run_d3_a_stalled_client_blocks_no_other() {
         stalled.send(bytes).expect("send");
         (0..10).for_each(|_| goes_on(&mut bystander));
         assert!(!stalled.is_closed_within(NOW), "{what} has blocked a client");
-        assert!(stalled.is_closed_within(PATIENCE), "{what}: still connected");
+        assert!(stalled.is_closed_soon(), "{what}: still connected");
     }
     unharmed(cluster);
 }
@@ -299,11 +294,11 @@ fn long_run_d5_a_stock_client_works_on_after_a_failed_bulk_load() {
     let cluster = Cluster::start();
     for (spoiled, raised) in [("missing", "DurusKeyError"), ("changed", "ReadConflictError")] {
         let theirs = Stock::new();
-        let said = python::run("defects.py", &[spoiled, &theirs.ports.port(0).to_string()], 60);
+        let said = python::run("defects.py", &[spoiled, &theirs.ports.port(0).to_string()]);
         assert_eq!(said["raised"], raised);
         assert_eq!(said["in_step"], false, "with stock Durus: {said}");
         for i in 0..cluster.nodes.len() {
-            let said = python::run("defects.py", &[spoiled, &cluster.durus_ports(&[i])], 60);
+            let said = python::run("defects.py", &[spoiled, &cluster.durus_ports(&[i])]);
             assert_eq!((&said["raised"], &said["in_step"]), (&raised.into(), &true.into()));
         }
     }
@@ -321,7 +316,7 @@ fn d6_every_removed_object_is_announced() {
         assert_eq!(other.commit(&[root([1, 2])]).expect("store"), Committed::Yes);
         assert_eq!(witness.sync().expect("sync"), [0]);
         pack(&mut other);
-        assert!(wait_until_gone(to, 5, Duration::from_secs(20)), "the pack did not happen");
+        assert!(wait_until_gone(to, 5, LIMIT), "the pack did not happen");
         let mut told = witness.sync().expect("sync");
         told.sort_unstable();
         told
@@ -354,7 +349,7 @@ fn d7_a_refused_commit_does_not_prevent_a_pack() {
     let theirs = Stock::new();
     assert!(!packs(theirs.server.address, WATCHED), "stock Durus has packed");
     let cluster = one_node();
-    assert!(packs(cluster.nodes[0].durus, Duration::from_secs(20)));
+    assert!(packs(cluster.nodes[0].durus, LIMIT));
     unharmed(cluster);
 }
 
@@ -363,7 +358,7 @@ fn d8_a_truncated_or_flipped_file_is_noticed_and_repaired() {
     let dir = tempfile::tempdir().expect("create a directory");
     let run = |verb: &str| {
         let file = dir.path().join(verb);
-        python::run("defects.py", &[verb, file.to_str().expect("a path in UTF-8")], 60)
+        python::run("defects.py", &[verb, file.to_str().expect("a path in UTF-8")])
     };
     let torn = run("torn");
     assert_eq!(torn["first"], "fine", "stock Durus has noticed: {torn}");
@@ -414,7 +409,7 @@ fn damage(cluster: &mut Cluster, i: usize, change: impl FnOnce(&mut Vec<u8>)) {
 }
 
 fn said(cluster: &Cluster, i: usize, what: &str) {
-    cluster.wait_for(what, 10, |cluster| cluster.nodes[i].log_text().contains(what).then_some(()));
+    cluster.wait_for(what, |cluster| cluster.nodes[i].log_text().contains(what).then_some(()));
 }
 
 #[test]
@@ -453,14 +448,14 @@ fn d9_an_acknowledged_commit_is_synced() {
 fn long_run_d10_a_crash_during_a_pack_leaves_a_valid_file() {
     let dir = tempfile::tempdir().expect("create a directory");
     let file = dir.path().join("stock.durus");
-    let said = python::run("defects.py", &["between", file.to_str().expect("a path in UTF-8")], 60);
+    let said = python::run("defects.py", &["between", file.to_str().expect("a path in UTF-8")]);
     assert_eq!(said["ended"], 9, "the pack must end between its renames: {said}");
     assert_eq!(said["there"], false, "stock Durus has left a file");
     assert_eq!(said["greeting"], serde_json::Value::Null, "stock Durus still has the data");
 
     let mut cluster = one_node();
     let to = cluster.nodes[0].durus.to_string();
-    python::run("address.py", &[&to], 60);
+    python::run("address.py", &[&to]);
     let (mut packs, mut generation) = (0, 1);
     for round in 0..8 {
         let mut ours = client(&cluster);
@@ -469,14 +464,14 @@ fn long_run_d10_a_crash_during_a_pack_leaves_a_valid_file() {
         cluster.kill(0);
         let file = cluster.nodes[0].file();
         let seen =
-            python::run("defects.py", &["greeting", file.to_str().expect("a path in UTF-8")], 60);
+            python::run("defects.py", &["greeting", file.to_str().expect("a path in UTF-8")]);
         assert_eq!(seen["greeting"], serde_json::Value::Null, "round {round}: {seen}");
         check_file(&file);
         cluster.launch(0);
         let now = cluster.wait_healthy().generation.expect("a generation").number;
         packs += u32::from(now > generation);
         generation = now;
-        let said = python::run("address.py", &[&to], 60);
+        let said = python::run("address.py", &[&to]);
         assert_eq!(said["n"], round + 2, "a commit is lost");
     }
     println!("{packs} of 8 packs ended before the kill");
@@ -488,13 +483,11 @@ fn d11_a_node_listens_on_an_abstract_socket() {
     let dir = tempfile::tempdir().expect("create a directory");
     let name = format!("@packmaster-test-{}", std::process::id());
     let mut theirs = stock::command(&dir.path().join("stock.durus"));
-    let theirs = theirs.args(["--address", &name]).spawn();
-    let mut theirs = theirs.expect("start a stock server");
-    assert!(stock::ends_within(&mut theirs, Duration::from_secs(10)), "stock Durus serves it");
+    theirs.args(["--address", &name]).status_in_time().expect("stock Durus does not serve it");
 
     let cluster = Builder::default().nodes(1).set(&format!("listen.durus={name}")).start();
     for n in 1..=2 {
-        assert_eq!(python::run("address.py", &[&name], 60)["n"], n);
+        assert_eq!(python::run("address.py", &[&name])["n"], n);
     }
     unharmed(cluster);
 }
@@ -542,10 +535,10 @@ fn long_run_d11_a_pack_completes_while_clients_are_busy() {
     let to = theirs.server.address;
     let (garbage, gone) = packs(to, WATCHED);
     assert!(!gone, "stock Durus has packed under {BUSY} busy clients");
-    assert!(wait_until_gone(to, garbage, Duration::from_secs(30)), "stock Durus never packs");
+    assert!(wait_until_gone(to, garbage, LIMIT), "stock Durus never packs");
 
     let cluster = one_node();
-    let (_, gone) = packs(cluster.nodes[0].durus, Duration::from_secs(30));
+    let (_, gone) = packs(cluster.nodes[0].durus, LIMIT);
     assert!(gone, "the pack did not complete");
     unharmed(cluster);
 }
@@ -559,7 +552,7 @@ fn long_run_all_first_clients_of_a_new_database_succeed() {
         let cluster = Cluster::start();
         let ports = cluster.durus_ports(&[0, 1, 2, 0]);
         let ports: Vec<&str> = ports.split(',').collect();
-        let said = python::run("first.py", &ports, 60);
+        let said = python::run("first.py", &ports);
         assert_eq!(said["failed"], 0, "{said}");
         for read in said["read"].as_array().expect("a list") {
             assert_eq!(read.as_array().map(Vec::len), Some(ports.len()), "{said}");

@@ -8,6 +8,7 @@ use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::permit;
 use cluster_tests::proxy::Proxy;
 use cluster_tests::python;
+use cluster_tests::wait::LONG_LIMIT;
 
 /// How to run the checks of a test class.
 enum How {
@@ -105,7 +106,7 @@ impl Through {
 
 #[test]
 fn the_plan_has_every_stock_test() {
-    let listed = python::run("stock_suite.py", &["list"], 60);
+    let listed = python::run("stock_suite.py", &["list"]);
     let mut theirs = BTreeSet::new();
     for (module, classes) in listed.as_object().expect("modules") {
         let classes = classes.as_object().expect("classes");
@@ -136,7 +137,7 @@ fn long_run_stock_suite_through_a_slave() {
 
 /// Creates the object graph with one client. If several stock clients find an empty database at once, all but one fail.
 fn make_graph(port: &str) {
-    python::run("stock_suite.py", &["stress", port, "1"], 60);
+    python::run("stock_suite.py", &["stress", port, "1"]);
 }
 
 /// A single node in place of `durus -s --file`.
@@ -161,7 +162,7 @@ fn long_run_stock_stress_test_through_the_python_module_at_a_node_and_at_a_proxy
     make_graph(&ports[0]);
     let both = ports.map(|port| python::Workload::start(MODULE, &["stress", &port, STRESS_LOOPS]));
     for workload in both {
-        workload.finish(120);
+        workload.finish_within(LONG_LIMIT);
     }
     cluster.check_files();
     cluster.finish();
@@ -176,7 +177,7 @@ fn stock_stress_test_on_a_single_node() {
     let both = [(); 2]
         .map(|()| python::Workload::start("stock_suite.py", &["stress", &port, STRESS_LOOPS]));
     for workload in both {
-        workload.finish(60);
+        workload.finish();
     }
     packmaster_sim::chaincheck::check_file(&cluster.nodes[0].file());
     cluster.finish();
@@ -208,27 +209,27 @@ fn long_run_stock_stress_test_while_masters_are_killed() {
         let (epoch, before) = (status.epoch, status.nodes[others[0]].committed_seq);
         cluster.kill(victim);
         // For some milliseconds the status still names the dead master. So wait for a later epoch.
-        let master = cluster.wait_for("a new master", 20, |cluster| {
+        let master = cluster.wait_for("a new master", |cluster| {
             let status = cluster.try_status().ok()?;
             status.master.filter(|_| status.epoch > epoch)
         });
         assert_ne!(master, cluster.nodes[victim].name);
         // Both clients must continue at once. One of them is at the new master.
-        cluster.wait_for("commits after a kill", 30, |cluster| {
+        cluster.wait_for("commits after a kill", |cluster| {
             let now = cluster.try_status().ok()?.nodes[others[0]].committed_seq;
             (now > before + 3).then_some(())
         });
         cluster.launch(victim);
         cluster.wait_healthy();
         cluster.ctl(&["promote", &cluster.nodes[victim].name.clone()]).done();
-        cluster.wait_for("the restarted node to be master again", 20, |cluster| {
+        cluster.wait_for("the restarted node to be master again", |cluster| {
             (cluster.try_status().ok()?.master == Some(cluster.nodes[victim].name.clone()))
                 .then_some(())
         });
         clients.iter_mut().for_each(python::Workload::check_running);
     }
     for client in clients {
-        let said = client.finish(30);
+        let said = client.finish();
         assert_eq!(said["failure"], serde_json::Value::Null);
         assert!(said["loops"].as_u64() > Some(5), "{said}");
         println!("stress: {said}");
@@ -243,7 +244,11 @@ fn long_run_stock_stress_test_while_masters_are_killed() {
 fn long_run_stock_stress_test_with_its_default_number_of_objects() {
     permit::take();
     let cluster = Cluster::start();
-    python::run("stock_suite.py", &["stress", &Through::Slave.port(&cluster), "5", "10000"], 120);
+    python::run_within(
+        "stock_suite.py",
+        &["stress", &Through::Slave.port(&cluster), "5", "10000"],
+        LONG_LIMIT,
+    );
     let log_bytes = std::fs::metadata(cluster.nodes[0].file()).expect("its length").len();
     assert!(log_bytes > 4 << 20, "the graph has only {log_bytes} bytes");
     cluster.wait_level();
@@ -258,7 +263,7 @@ fn long_run_stock_stress_test_through_master_and_slave() {
     let cluster = Cluster::start();
     for through in [Through::Master, Through::Slave] {
         let port = through.port(&cluster);
-        python::run("stock_suite.py", &["stress", &port, STRESS_LOOPS], 120);
+        python::run_within("stock_suite.py", &["stress", &port, STRESS_LOOPS], LONG_LIMIT);
     }
     // Two clients change the same objects at once. Each checks what it reads, and must cope with conflicts.
     let ports = [Through::Master.port(&cluster), Through::Slave.port(&cluster)];
@@ -266,7 +271,7 @@ fn long_run_stock_stress_test_through_master_and_slave() {
         .each_ref()
         .map(|port| python::Workload::start("stock_suite.py", &["stress", port, STRESS_LOOPS]));
     for workload in both {
-        workload.finish(120);
+        workload.finish_within(LONG_LIMIT);
     }
     cluster.check_files();
     cluster.finish();
@@ -280,7 +285,7 @@ fn ctl_arguments(cluster: &Cluster) -> [String; 2] {
 
 fn suite(program: &str, through: Through) {
     permit::take();
-    let listed = python::run("stock_suite.py", &["list"], 60);
+    let listed = python::run("stock_suite.py", &["list"]);
     let shared = through.cluster().start();
     let mut failures = Vec::new();
     let mut count = 0;
@@ -291,7 +296,7 @@ fn suite(program: &str, through: Through) {
             let run = |cluster: &Cluster, address: &str| {
                 let [binary, nodes] = ctl_arguments(cluster);
                 let arguments = ["run", module, class, check, address, &binary, &nodes];
-                let result = python::run(program, &arguments, 60);
+                let result = python::run(program, &arguments);
                 result["failure"].as_str().map(str::to_string)
             };
             let failure = match how {
@@ -358,12 +363,12 @@ fn long_run_stock_suite_through_a_slave_while_the_master_is_killed() {
         let empty = cluster.wait_level().nodes[slave].committed_seq;
         let running = python::Workload::start("stock_suite.py", &arguments);
         // Kill the master after the client has created its root. Its next request comes 0.1 s later.
-        let before = cluster.wait_for("its first commit", 20, |cluster| {
+        let before = cluster.wait_for("its first commit", |cluster| {
             let seq = cluster.try_status().ok()?.nodes.get(slave)?.committed_seq;
             (seq > empty).then_some(seq)
         });
         cluster.kill(master);
-        let result = running.finish(60);
+        let result = running.finish();
         if let Some(why) = result["failure"].as_str() {
             failures.push(format!("{module}.{class}.{check}:\n{why}"));
         }
@@ -392,7 +397,7 @@ fn kill_followed(cluster: &mut Cluster, proxy: &Proxy) {
 #[ignore = "the long run"]
 fn long_run_stock_suite_through_a_proxy_whose_node_is_killed() {
     permit::take();
-    let listed = python::run("stock_suite.py", &["list"], 60);
+    let listed = python::run("stock_suite.py", &["list"]);
     let start = || {
         let cluster = Cluster::start();
         (Proxy::start(&cluster, &[]), cluster)
@@ -419,7 +424,7 @@ fn long_run_stock_suite_through_a_proxy_whose_node_is_killed() {
                 arguments.extend([binary.as_str(), nodes.as_str()]);
             }
             let running = python::Workload::start("stock_suite.py", &arguments);
-            let running = std::thread::spawn(|| running.finish(60));
+            let running = std::thread::spawn(|| running.finish());
             let mut next_kill = Instant::now();
             while kills_node && !running.is_finished() {
                 if Instant::now() >= next_kill && proxy.status()["seq"] != empty {
@@ -457,7 +462,7 @@ fn long_run_stock_stress_test_through_a_proxy_whose_node_is_killed_again_and_aga
         }
         kill_followed(&mut cluster, &proxy);
     }
-    for said in clients.map(|client| client.finish(30)) {
+    for said in clients.map(|client| client.finish()) {
         assert!(said["failure"].is_null() && said["loops"].as_u64() > Some(5), "{said}");
     }
     cluster.finish();

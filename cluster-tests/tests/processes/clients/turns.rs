@@ -3,6 +3,7 @@
 use cluster_tests::client::{Client, Committed, Loaded, commit_data, record};
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::proxy::Proxy;
+use cluster_tests::wait::LONG_LIMIT;
 use cluster_tests::{permit, python};
 use serde_json::json;
 
@@ -12,7 +13,7 @@ use crate::support::stock_client::StockClient;
 fn the_only_node_refuses_no_commit_for_an_object_that_it_has_not_used() {
     let cluster = Builder::default().nodes(1).start();
     let address = cluster.nodes[0].durus.to_string();
-    let outcome = python::run("turns.py", &["writers", &address, "--computed"], 120);
+    let outcome = python::run("turns.py", &["writers", &address, "--computed"]);
     assert_eq!(outcome["refused"], 0, "{outcome}");
     cluster.finish();
 }
@@ -24,7 +25,11 @@ fn long_run_proxies_refuse_fewer_than_one_commit_in_a_hundred() {
     let cluster = Cluster::start();
     let proxies = [(); 2].map(|()| Proxy::start(&cluster, &[]));
     let [first, second] = proxies.each_ref().map(|proxy| proxy.address.to_string());
-    let outcome = python::run("turns.py", &["writers", &first, &second, "--commits", "500"], 300);
+    let outcome = python::run_within(
+        "turns.py",
+        &["writers", &first, &second, "--commits", "500"],
+        LONG_LIMIT,
+    );
     assert!(outcome["refused"].as_u64().unwrap() < 30, "{outcome}");
     drop(proxies);
     cluster.finish();
@@ -72,7 +77,7 @@ fn only_a_rival_waits_for_a_turn_and_the_status_names_the_client() {
     let name = format!("{} on n1", job.run("result = '%s:%d' % c.storage.s.getsockname()"));
     std::thread::scope(|scope| {
         let waiting = scope.spawn(|| rival.run("c.abort(); root['hot']['n'] += 1; c.commit()"));
-        cluster.wait_for("the status to name the job", 10, |cluster| {
+        cluster.wait_for("the status to name the job", |cluster| {
             let status = cluster.ctl(&["status"]).json();
             let mut problems = status["problems"].as_array()?.iter();
             problems.find(|it| it["code"] == "turn_awaited" && it["subject"] == name)?;
@@ -99,7 +104,7 @@ fn a_snapshot_outlives_a_move_of_the_proxy_and_its_loss_by_a_pack_is_counted() {
     report.commit("root['job']['n'] += 1");
     assert_eq!(report.run("result = root['a']['n']"), "0");
     site.commit("[root[name].update(n=1) for name in 'abcd']");
-    cluster.wait_for("the proxy to move to the master", 30, |cluster| {
+    cluster.wait_for("the proxy to move to the master", |cluster| {
         (proxy.followed(cluster) == cluster.master()).then_some(())
     });
     assert_eq!(report.run("result = root['b']['n']"), "0");
@@ -126,7 +131,7 @@ fn with_snapshot_reads_a_long_report_sees_one_state_and_cannot_overwrite_a_newer
     let report = |setting| {
         let proxy = Proxy::start(&cluster, &["--set", setting]);
         let address = proxy.address.to_string();
-        python::run("turns.py", &["report", &address, &address], 120)
+        python::run("turns.py", &["report", &address, &address])
     };
     assert_eq!(report("snapshot_reads=0s"), json!({"read": "conflict"}));
     assert_eq!(

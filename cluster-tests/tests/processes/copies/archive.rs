@@ -1,12 +1,13 @@
 //! `replicate --archive`, restores and `packmaster archive`, in a directory and with a real S3 server.
 
 use std::fs;
-use std::io::{BufRead, BufReader};
+use std::io::BufRead;
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Stdio};
 
 use cluster_tests::binary::{RELEASE_0_2, release};
+use cluster_tests::child::{Limited, Running};
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::fixture::print;
 use cluster_tests::stock;
@@ -14,7 +15,6 @@ use packmaster_sim::chaincheck::check_file;
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::copies::replicate::Follower;
 use crate::support::s3::S3;
 use crate::support::standby::{Standby, flip, put, signal};
 
@@ -106,7 +106,7 @@ fn long_run_s3_errors_name_their_cause() {
 }
 
 /// Puts TLS in front of the S3 server, with the authority ca.pem. Returns the process and its port.
-fn with_tls(standby: &Standby) -> (Follower, String) {
+fn with_tls(standby: &Standby) -> (Running, String) {
     let new = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
     standby
         .run(&format!(
@@ -134,9 +134,8 @@ asyncio.run(main())";
     let port = standby.s3.as_ref().expect("a server").address.port().to_string();
     let mut command = Command::new(stock::python());
     command.args(["-c", script, &port]).current_dir(standby.path(""));
-    let mut front =
-        Follower(command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().expect("run Python"));
-    let port = BufReader::new(front.0.stdout.take().expect("a pipe")).lines().next();
+    let mut front = Running::start(command.stdout(Stdio::piped()).stderr(Stdio::null()));
+    let port = front.take_stdout().lines().next();
     (front, port.expect("the relay has ended").expect("read its port"))
 }
 
@@ -237,9 +236,8 @@ fn replica_and_archive_follow_a_rescue() {
     let told = cluster.ctl(&["rescue", "show", &data]).done().json();
     cluster.type_line(told["next"].as_str().expect("a command")).done();
     cluster.launch(2);
-    cluster.wait_for("the rescued node to be master", 60, |cluster| {
-        cluster.try_status_of(2).ok()?.master
-    });
+    cluster
+        .wait_for("the rescued node to be master", |cluster| cluster.try_status_of(2).ok()?.master);
     put(cluster.nodes[2].durus, 3);
     let line = line.replace(&cluster.nodes[0].peer.to_string(), &cluster.nodes[2].peer.to_string());
     assert!(standby.run(&line).done().contains("timeline 2 begins"));
@@ -265,7 +263,7 @@ fn the_archive_gets_the_last_commits_when_source_or_follower_end() {
     standby.wait_same(&cluster.nodes[0].file());
     assert_eq!(standby.restored("archive", ""), 1, "the interval is ignored");
     signal(&follower, Signal::TERM);
-    follower.0.wait().expect("wait for the follower");
+    follower.status_in_time().expect("wait for the follower");
     assert_eq!(standby.restored("archive", ""), 2);
 
     let _follower = standby.follow(&words, &[]);

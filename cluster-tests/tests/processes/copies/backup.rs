@@ -1,12 +1,14 @@
 //! `ctl backup` and `ctl at`: exit status 0 means this database, current and verified, in the place that was meant.
 
 use std::fs::{self, File};
-use std::io::{BufRead, BufReader, Read};
+use std::io::{BufRead, Read};
+use std::os::fd::AsFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use cluster_tests::binary::{RELEASE_0_2, packmaster, release};
+use cluster_tests::child::{Limited, Pipe, Running};
 use cluster_tests::client::{Client, Loaded, record};
 use cluster_tests::cluster::{Builder, Cluster, Ctl};
 use cluster_tests::fixture::print;
@@ -62,7 +64,7 @@ fn restart_alone(cluster: &mut Cluster) {
     cluster.wait_level();
     (0..3).for_each(|i| _ = cluster.terminate(i));
     cluster.launch(0);
-    cluster.wait_for("the node to answer", 30, |cluster| cluster.try_status_of(0).ok());
+    cluster.wait_for("the node to answer", |cluster| cluster.try_status_of(0).ok());
 }
 
 #[test]
@@ -152,26 +154,27 @@ fn long_run_a_stream_goes_on_with_the_next_node_and_fails_without_one_or_without
     cluster.wait_level();
     let begin = |cluster: &Cluster| {
         let mut backup = cluster.shell("TMPDIR=/nonexistent exec packmaster ctl backup -");
-        let mut backup = backup.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        let backup = Running::start(backup.stdout(Stdio::piped()).stderr(Stdio::piped()));
         let mut bytes = vec![0; 1000];
-        backup.stdout.as_mut().unwrap().read_exact(&mut bytes).unwrap();
+        let stdout = backup.stdout.as_ref().unwrap().as_fd().try_clone_to_owned().unwrap();
+        Pipe::new(stdout).read_exact(&mut bytes).unwrap();
         (backup, bytes)
     };
     let (mut backup, _) = begin(&cluster);
     drop(backup.stdout.take());
-    let output = backup.wait_with_output().unwrap();
+    let output = backup.output_in_time().unwrap();
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     assert!(String::from_utf8_lossy(&output.stderr).contains("cannot write to standard output"));
 
-    let (backup, bytes) = begin(&cluster);
+    let (mut backup, bytes) = begin(&cluster);
     cluster.kill(0);
-    let output = backup.wait_with_output().unwrap();
+    let output = backup.output_in_time().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     assert_eq!(chaincheck::check(&[bytes, output.stdout].concat()).unwrap().commits(), 40);
 
-    let (backup, bytes) = begin(&cluster);
+    let (mut backup, bytes) = begin(&cluster);
     (1..3).for_each(|i| cluster.kill(i));
-    let output = backup.wait_with_output().unwrap();
+    let output = backup.output_in_time().unwrap();
     assert_eq!(output.status.code(), Some(1));
     assert!(String::from_utf8_lossy(&output.stderr).contains("incomplete"));
     assert!(chaincheck::check(&[bytes, output.stdout].concat()).is_err(), "it looks whole");
@@ -267,7 +270,9 @@ fn a_destination_that_was_not_meant_is_refused() {
     assert_eq!(names(&dir), [""; 0]);
 
     let terminal = File::options().read(true).write(true).open("/dev/ptmx").unwrap();
-    let output = cluster.shell("packmaster ctl backup -").stdout(terminal).output().unwrap();
+    let mut backup = cluster.shell("packmaster ctl backup -");
+    let output =
+        Running::start(backup.stdout(terminal).stderr(Stdio::piped())).output_in_time().unwrap();
     assert_eq!(output.status.code(), Some(1));
     assert!(String::from_utf8_lossy(&output.stderr).contains("is a terminal"), "{output:?}");
     cluster.finish();
@@ -304,10 +309,10 @@ fn an_earlier_state_is_served_from_a_file_without_a_name() {
     commit(&cluster, 1, 10);
     let address = format!("127.0.0.1:{}", ports.port(0));
     let line = format!("exec packmaster ctl at --listen {address}");
-    let mut at = cluster.shell(&line).env("TMPDIR", &tmp).stdout(Stdio::piped()).spawn().unwrap();
-    BufReader::new(at.stdout.take().unwrap()).read_line(&mut String::new()).unwrap();
+    let mut at = Running::start(cluster.shell(&line).env("TMPDIR", &tmp).stdout(Stdio::piped()));
+    at.take_stdout().read_line(&mut String::new()).unwrap();
     let loaded = Client::connect(address.parse().unwrap()).and_then(|mut client| client.load(0));
-    at.kill().and_then(|()| at.wait()).unwrap();
+    drop(at);
     assert_eq!(loaded.unwrap(), Loaded::Record(record(0, &[7; 10], &[])));
     assert_eq!(names(&tmp), [""; 0]);
     assert_refused(&cluster.type_line(&format!("TMPDIR=/nonexistent {line}")), 1, "Set TMPDIR");

@@ -7,6 +7,7 @@ use std::process::Stdio;
 use std::sync::mpsc;
 use std::{io, thread};
 
+use cluster_tests::child::{Limited, Running};
 use cluster_tests::cluster::{Builder, Cluster};
 use serde_json::{Value, json};
 
@@ -102,10 +103,10 @@ fn backups_at_the_same_time_all_succeed_and_leave_one() {
     commit(&cluster, 4, 1 << 20);
     let start = |_| {
         let mut backup = cluster.shell("packmaster ctl backup . --keep 1");
-        backup.current_dir(&dir).stdout(Stdio::null()).spawn().unwrap()
+        Running::start(backup.current_dir(&dir).stdout(Stdio::null()))
     };
     for mut backup in [(); 3].map(start) {
-        assert!(backup.wait().unwrap().success());
+        assert!(backup.status_in_time().unwrap().success());
     }
     let left = names(&dir);
     assert!(!left.is_empty() && left.iter().all(|name| name.ends_with(".durus")), "{left:?}");
@@ -140,11 +141,11 @@ fn backup_with_a_pause(cluster: &Cluster, dir: &Path, meanwhile: impl FnOnce()) 
         }
     });
     let line = format!("packmaster ctl backup . --keep 1 --node {relay} --timeout 5m");
-    let mut held = cluster.shell(&line).current_dir(dir).stdout(Stdio::null()).spawn().unwrap();
-    cluster.wait_for("the end of the copy", 60, |_| paused.try_recv().ok());
+    let mut held = Running::start(cluster.shell(&line).current_dir(dir).stdout(Stdio::null()));
+    cluster.wait_for("the end of the copy", |_| paused.try_recv().ok());
     meanwhile();
     drop(resume);
-    held.wait().unwrap().code()
+    held.status_in_time().unwrap().code()
 }
 
 #[test]
@@ -207,7 +208,7 @@ fn names_of_the_previous_release_rotate_if_the_file_is_proved_to_be_of_this_data
     unproved.push(old_backup(&other, &dir, 6, ""));
     proved.push(old_backup(&ours, &dir, 7, ""));
     commit(&ours, 1, 10);
-    ours.wait_for("the first two generations to be removed", 30, |ours| {
+    ours.wait_for("the first two generations to be removed", |ours| {
         let kept = ours.ctl(&["generations"]).done().json();
         (kept["nodes"][0]["generations"].as_array()?.len() == 2).then_some(())
     });

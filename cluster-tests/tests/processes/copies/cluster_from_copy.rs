@@ -7,6 +7,7 @@ use std::path::Path;
 use std::process::Command;
 
 use cluster_tests::binary::packmaster;
+use cluster_tests::child::Limited;
 use cluster_tests::cluster::{Builder, Cluster};
 use tempfile::TempDir;
 
@@ -38,7 +39,8 @@ fn numbers(below: usize) -> String {
 }
 
 fn shelf(verb: &str, file: &Path) {
-    let output = Command::new(packmaster()).args(["shelf", verb]).arg(file).output().expect("run");
+    let output =
+        Command::new(packmaster()).args(["shelf", verb]).arg(file).output_in_time().expect("run");
     assert!(output.status.success(), "shelf {verb}: {output:?}");
 }
 
@@ -125,7 +127,7 @@ fn a_copy_of_a_running_nodes_directory_has_its_data() {
         assert_eq!(add(&at(cluster.nodes[0].durus), number), numbers(number));
         let copy = dir.path().join(number.to_string());
         let mut shell = Command::new("sh");
-        let done = shell.args(["-c", way]).env("FROM", &data).env("TO", &copy).status();
+        let done = shell.args(["-c", way]).env("FROM", &data).env("TO", &copy).status_in_time();
         assert!(done.expect("run a shell").success(), "{way}");
         // After the pack, the node's link leads to another file.
         cluster.ctl(&["pack", "--wait"]).done();
@@ -153,7 +155,7 @@ fn a_node_refuses_a_changed_file_and_says_how_to_adopt_it() {
     assert_eq!(add(&format!("FileStorage({file:?})"), 1), numbers(1));
     shelf("adopt", &file);
     cluster.launch(0);
-    assert!(!cluster.wait_ended(0, 20).success(), "the node must refuse the changed file");
+    assert!(!cluster.wait_ended(0).success(), "the node must refuse the changed file");
     let log = cluster.nodes[0].log_text();
     let (_, typed) = log.rsplit_once("with all that it holds: ").expect("the command in the log");
     let typed = typed.lines().next().expect("its first line");

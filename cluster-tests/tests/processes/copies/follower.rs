@@ -5,6 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use cluster_tests::binary::{RELEASE_0_2, release};
+use cluster_tests::child::Limited;
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::fixture::print;
 use cluster_tests::stock;
@@ -35,7 +36,7 @@ fn long_run_a_follower_goes_on_after_packs_whose_files_are_gone() {
     standby.wait_same(&node.file());
     signal(&follower, Signal::TERM);
     let mut follower = follower;
-    follower.0.wait().expect("wait for the follower");
+    follower.status_in_time().expect("wait for the follower");
     // The same between two runs.
     (22..=25).for_each(|n| pack(&cluster, n));
     standby.run(&format!("packmaster replicate -d replica.durus {source}")).done();

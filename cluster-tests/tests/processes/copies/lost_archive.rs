@@ -58,12 +58,12 @@ fn no_node_begins_a_second_archive_while_the_directory_is_away_also_after_a_rest
     wait_archive(&cluster, "the fault", is_missing);
     assert!(!archive.exists());
     let is_unseen = |cluster: &Cluster| cluster.ctl(&["status"]).stdout.contains("not visible to");
-    cluster.wait_for("all nodes to miss it", 30, |cluster| {
+    cluster.wait_for("all nodes to miss it", |cluster| {
         cluster.ctl(&["status"]).stdout.contains("not visible to n1, n2, n3").then_some(())
     });
 
     fs::rename(&away, &archive).unwrap();
-    cluster.wait_for("all nodes to see it", 30, |cluster| (!is_unseen(cluster)).then_some(()));
+    cluster.wait_for("all nodes to see it", |cluster| (!is_unseen(cluster)).then_some(()));
     archived(&cluster, 3);
     wait_archive(&cluster, "no fault", |archive| archive["fault"].is_null());
     assert_eq!(standby.restored("archive", ""), 3);

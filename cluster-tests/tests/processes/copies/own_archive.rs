@@ -22,7 +22,7 @@ pub fn set(cluster: &Cluster, name: &str, value: &str) {
 
 #[track_caller]
 pub fn wait_archive(cluster: &Cluster, what: &str, is_so: impl Fn(&Value) -> bool) -> Value {
-    cluster.wait_for(what, 60, |cluster| {
+    cluster.wait_for(what, |cluster| {
         let status: Value = serde_json::from_str(&cluster.ctl(&["status"]).stdout).ok()?;
         Some(status["backups"]["archive"].clone()).filter(&is_so)
     })
@@ -33,7 +33,7 @@ pub fn wait_archive(cluster: &Cluster, what: &str, is_so: impl Fn(&Value) -> boo
 pub fn archived(cluster: &Cluster, n: u32) -> (u64, usize) {
     let master = cluster.master();
     put(cluster.nodes[master].durus, n);
-    let seq = cluster.wait_for("the status of the master", 20, |cluster| {
+    let seq = cluster.wait_for("the status of the master", |cluster| {
         cluster.try_status_of(master).ok()?.nodes.iter().map(|node| node.committed_seq).max()
     });
     let archive = wait_archive(cluster, "the commit in the archive", |archive| {
@@ -226,12 +226,12 @@ fn a_short_silence_of_the_only_node_with_an_older_file_leaves_no_gap() {
     for other in others {
         fs::remove_file(cluster.nodes[other].data.join("g00000001.durus")).unwrap();
     }
-    cluster.wait_for("the others to miss their files", 30, |cluster| {
+    cluster.wait_for("the others to miss their files", |cluster| {
         let told = cluster.ctl(&["generations"]).json();
         others.iter().all(|i| told["nodes"][i]["generations"][0]["number"] == 2).then_some(())
     });
     cluster.stop(holder);
-    cluster.wait_for("another archiver that lacks the states", 30, |cluster| {
+    cluster.wait_for("another archiver that lacks the states", |cluster| {
         others.iter().any(|i| cluster.nodes[*i].log_text().contains(" lacks ")).then_some(())
     });
     cluster.cont(holder);
@@ -324,6 +324,6 @@ fn the_status_knows_the_last_backup_also_after_a_restart() {
     standby.wait_for("the note", || noted.exists());
     cluster.terminate(0);
     cluster.launch(0);
-    cluster.wait_for("the age", 60, |cluster| cluster.metric(0, "packmaster_backup_age_seconds"));
+    cluster.wait_for("the age", |cluster| cluster.metric(0, "packmaster_backup_age_seconds"));
     cluster.finish();
 }

@@ -173,7 +173,7 @@ fn an_idle_archive_sends_no_requests_and_an_emptied_one_begins_again_with_a_faul
     let site = Site::start(None);
     // Each update makes the archive less behind.
     let (mut requests, mut behind, mut quiet_updates) = (0, 0.0, 0);
-    site.cluster.wait_for("five updates without a request", 60, |_| {
+    site.cluster.wait_for("five updates without a request", |_| {
         let now = site.wait("the status", |_| true)["behind_seconds"].as_f64()?;
         quiet_updates += u32::from(now < std::mem::replace(&mut behind, now));
         let before = std::mem::replace(&mut requests, site.bucket().requests);

@@ -7,21 +7,21 @@ use std::fs;
 use std::net::{SocketAddr, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Command, Output, Stdio};
+use std::time::Duration;
 
 use cluster_tests::binary::packmaster;
+use cluster_tests::child::{Limited, Running};
 use cluster_tests::client::{Busy, Client, Committed, record};
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::ports::Ports;
 use cluster_tests::stock;
+use cluster_tests::wait;
 use packmaster_sim::chaincheck;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
 use crate::support::common::python;
-
-const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Stores `count` entries, removes a third of them again, and returns the oids of eight objects that no test reads.
 fn fill(storage: &str, count: usize) -> Vec<u64> {
@@ -65,7 +65,8 @@ pub fn replicate(args: &[&str]) -> Command {
 }
 
 pub fn run(args: &[&str]) -> (i32, String) {
-    let Output { status, stdout, stderr } = replicate(args).output().expect("run packmaster");
+    let Output { status, stdout, stderr } =
+        replicate(args).output_in_time().expect("run packmaster");
     let text = [stdout, stderr].concat();
     (status.code().unwrap_or(-1), String::from_utf8(text).expect("text"))
 }
@@ -74,60 +75,41 @@ pub fn text(path: &Path) -> &str {
     path.to_str().expect("a path in UTF-8")
 }
 
-/// A running `replicate --follow`. Dropping it kills the process.
-pub struct Follower(pub Child);
-
-impl Follower {
-    pub fn start(args: &[&str], log: &Path) -> Follower {
-        Follower::spawn(replicate(args), log)
-    }
-
-    pub fn spawn(mut command: Command, log: &Path) -> Follower {
-        let log = fs::OpenOptions::new().create(true).append(true).open(log).expect("open the log");
-        command.arg("--follow").stdout(log.try_clone().expect("share the log")).stderr(log);
-        Follower(command.spawn().expect("start packmaster"))
-    }
-}
-
-impl Drop for Follower {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+/// Starts a command of `replicate` with `--follow`.
+pub fn follow(mut command: Command, log: &Path) -> Running {
+    let log = fs::OpenOptions::new().create(true).append(true).open(log).expect("open the log");
+    command.arg("--follow").stdout(log.try_clone().expect("share the log")).stderr(log);
+    Running::start(&mut command)
 }
 
 /// Waits until the replica equals its source. No client may write to the source any more.
 #[track_caller]
 pub fn wait_same(source: &Path, replica: &Path, log: &Path) {
-    let until = Instant::now() + PATIENCE;
     let read = |path: &Path| fs::read(path).unwrap_or_default();
-    while read(source) != read(replica) {
-        let told = fs::read_to_string(log).unwrap_or_default();
-        let (has, wants) = (read(replica).len(), read(source).len());
-        assert!(Instant::now() < until, "{has} of {wants} bytes after {PATIENCE:?}:\n{told}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    wait::until_ok("the replica to equal its source", || {
+        let (wanted, found) = (read(source), read(replica));
+        if found == wanted {
+            return Ok(());
+        }
+        let log = fs::read_to_string(log).unwrap_or_default();
+        Err(format!("it has {} of {} bytes\n{log}", found.len(), wanted.len()))
+    });
 }
 
 #[track_caller]
 fn wait_told(log: &Path, text: &str) {
-    let until = Instant::now() + PATIENCE;
-    let told = || fs::read_to_string(log).expect("read the log");
-    while !told().contains(text) {
-        assert!(Instant::now() < until, "{text:?} is not in the log:\n{}", told());
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    wait::until_ok(text, || {
+        let log = fs::read_to_string(log).expect("read the log");
+        log.find(text).ok_or(log)
+    });
 }
 
 /// Waits until the file has more bytes than it has now.
 #[track_caller]
 fn wait_grown(file: &Path) {
     let len = || fs::metadata(file).map_or(0, |file| file.len());
-    let (before, until) = (len(), Instant::now() + PATIENCE);
-    while len() <= before {
-        assert!(Instant::now() < until, "{} does not grow", file.display());
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    let before = len();
+    wait::until(&format!("{} to grow", file.display()), || (len() > before).then_some(()));
 }
 
 /// Starts a client that changes these objects in turn, one in each commit.
@@ -161,21 +143,19 @@ fn a_replica_follows_a_stock_server_through_kills_and_a_pack() {
     let writers = busy(server.address, &scratch);
     // At whatever point a follower is killed, the next one continues.
     for millis in [30, 100, 300, 700] {
-        let follower = Follower::start(&args, &log);
+        let follower = follow(replicate(&args), &log);
         std::thread::sleep(Duration::from_millis(millis));
         drop(follower);
         let (source, replica) = (fs::read(&site).expect("read"), fs::read(&copy).expect("read"));
         assert!(source.starts_with(&replica), "the replica is no prefix after a kill");
     }
-    let _follower = Follower::start(&args, &log);
+    let _follower = follow(replicate(&args), &log);
     wait_grown(&copy);
     Client::connect(server.address).expect("connect").send(b"P").expect("ask for a pack");
     writers.finish();
-    let until = Instant::now() + Duration::from_secs(60);
-    while !dir.path().join("site.durus.prepack").exists() {
-        assert!(Instant::now() < until, "the stock server does not pack");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    wait::until("the stock server to pack", || {
+        dir.path().join("site.durus.prepack").exists().then_some(())
+    });
     let writers = busy(server.address, &scratch);
     wait_grown(&site);
     writers.finish();
@@ -193,7 +173,7 @@ fn a_replica_follows_a_cluster_through_a_pack_and_a_promote() {
     let scratch = fill(&format!("ClientStorage(address=('127.0.0.1', {port}))"), 300);
     let source = format!("node:{}", cluster.nodes[1].peer);
     let args = ["-s", &source, "-d", text(&copy)];
-    let _follower = Follower::start(&args, &log);
+    let _follower = follow(replicate(&args), &log);
     let writers = busy(cluster.nodes[2].durus, &scratch);
     cluster.ctl(&["pack", "--wait"]).done();
     // A majority suffices for the pack, and only a node in the new generation can be promoted.
@@ -251,7 +231,7 @@ fn a_replica_of_another_database_is_refused_with_a_command() {
     let next =
         told.lines().find_map(|line| line.strip_prefix("next: packmaster ")).expect("advice");
     let words: Vec<&str> = next.split_whitespace().collect();
-    let output = Command::new(packmaster()).args(words).output().expect("run the advice");
+    let output = Command::new(packmaster()).args(words).output_in_time().expect("run the advice");
     assert!(output.status.success(), "{output:?}");
     assert!(
         fs::read(&copy).expect("read") == fs::read(&b).expect("read"),
@@ -275,7 +255,7 @@ fn a_replica_of_another_database_is_refused_with_a_command() {
 
 /// An OpenSSH server of our own on 127.0.0.1.
 struct Sshd {
-    child: Child,
+    _server: Running,
     ssh: String,
 }
 
@@ -293,7 +273,7 @@ impl Sshd {
             let made = Command::new("ssh-keygen")
                 .args(["-q", "-t", "ed25519", "-N", "", "-f"])
                 .arg(key)
-                .status();
+                .status_in_time();
             assert!(made.expect("run ssh-keygen").success());
         }
         let config = dir.join("sshd_config");
@@ -305,25 +285,14 @@ impl Sshd {
         );
         fs::write(&config, text).expect("write the configuration");
         let log = fs::File::create(dir.join("sshd.log")).expect("create a log");
-        let child = Command::new(sshd).args(["-D", "-e", "-f"]).arg(&config).stderr(log).spawn();
-        let child = child.expect("start sshd");
-        let until = Instant::now() + Duration::from_secs(20);
-        while TcpStream::connect(("127.0.0.1", port)).is_err() {
-            assert!(Instant::now() < until, "sshd does not listen");
-            std::thread::sleep(Duration::from_millis(20));
-        }
+        let child =
+            Running::start(Command::new(sshd).args(["-D", "-e", "-f"]).arg(&config).stderr(log));
+        wait::until("sshd to listen", || TcpStream::connect(("127.0.0.1", port)).ok());
         let ssh = format!(
             "ssh -p {port} -i {} -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null -o LogLevel=ERROR",
             key.display()
         );
-        Some(Sshd { child, ssh })
-    }
-}
-
-impl Drop for Sshd {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        Some(Sshd { _server: child, ssh })
     }
 }
 
@@ -341,7 +310,8 @@ fn a_replica_follows_a_file_on_another_host_over_ssh() {
     let (site, copy) = (dir.path().join("my site's.durus"), dir.path().join("copy.durus"));
     let log = dir.path().join("log");
     let scratch = make(&site);
-    let user = String::from_utf8(Command::new("id").arg("-un").output().expect("run id").stdout);
+    let user =
+        String::from_utf8(Command::new("id").arg("-un").output_in_time().expect("run id").stdout);
     let host = format!("{}@127.0.0.1", user.expect("text").trim());
     let (binary, pid_file) = (dir.path().join("remote"), dir.path().join("pid"));
     let script = format!("#!/bin/sh\necho $$ >{pid_file:?}\nexec {:?} \"$@\"\n", packmaster());
@@ -357,7 +327,7 @@ fn a_replica_follows_a_file_on_another_host_over_ssh() {
     assert!(fs::read(&copy).expect("read") == fs::read(&site).expect("read"));
 
     let server = stock::Server::start(&site, ports.port(0));
-    let follower = Follower::start(&found, &log);
+    let follower = follow(replicate(&found), &log);
     let writers = busy(server.address, &scratch);
     wait_grown(&copy);
     // End the connection by killing the process on the other host.

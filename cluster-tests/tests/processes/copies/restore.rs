@@ -11,7 +11,7 @@ use crate::support::stock_client::StockClient;
 pub fn seq(cluster: &Cluster) -> String {
     // Only the master is sure to know of a commit that was just acknowledged.
     let master = cluster.master();
-    let level = cluster.wait_for("all nodes to have the last commit", 30, |cluster| {
+    let level = cluster.wait_for("all nodes to have the last commit", |cluster| {
         cluster.try_status_of(master).ok().filter(|status| status.is_healthy() && status.is_level())
     });
     level.node(&cluster.nodes[master].name).committed_seq.to_string()

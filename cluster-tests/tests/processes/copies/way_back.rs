@@ -1,10 +1,11 @@
 //! What `ctl restore` says before it acts, its interruption, and the command that takes it back.
 
 use std::fs;
-use std::io::{BufRead, BufReader, Read};
+use std::io::{BufRead, Read};
 use std::path::PathBuf;
 use std::process::Stdio;
 
+use cluster_tests::child::{Limited, Running};
 use cluster_tests::cluster::{Builder, Cluster};
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -26,7 +27,7 @@ fn restore_to(cluster: &Cluster, seq: &str) -> String {
 }
 
 fn wait_generations(cluster: &Cluster, wanted: &[u64]) {
-    cluster.wait_for("the nodes to keep just these generations", 60, |cluster| {
+    cluster.wait_for("the nodes to keep just these generations", |cluster| {
         let nodes = cluster.ctl(&["generations"]).json()["nodes"].take();
         let has_them = |node: &serde_json::Value| {
             node["generations"].as_array().unwrap().iter().map(|kept| &kept["number"]).eq(wanted)
@@ -120,7 +121,7 @@ fn that_state_yields_to_a_pack_and_to_commits_that_need_its_space() {
         (cluster.nodes[0].small_disk(), StockClient::connect(cluster.nodes[0].durus));
     let leave_free = |mib: u64| {
         disk.fill(mib << 20);
-        cluster.wait_for("the node to see it", 30, |cluster| {
+        cluster.wait_for("the node to see it", |cluster| {
             (cluster.ctl(&["status"]).json()["nodes"][0]["disk"]["free_bytes"].as_u64()? >> 20)
                 .abs_diff(mib)
                 .le(&1)
@@ -128,7 +129,7 @@ fn that_state_yields_to_a_pack_and_to_commits_that_need_its_space() {
         });
     };
     let says = |text: &str| {
-        cluster.wait_for(text, 30, |cluster| {
+        cluster.wait_for(text, |cluster| {
             cluster.try_status().ok()?.summary.contains(text).then_some(())
         })
     };
@@ -141,7 +142,7 @@ fn that_state_yields_to_a_pack_and_to_commits_that_need_its_space() {
         plan["warnings"][0].as_str().unwrap().contains("deletes that state at the next pack"),
         "{plan}"
     );
-    cluster.wait_for("the pack", 60, |cluster| {
+    cluster.wait_for("the pack", |cluster| {
         (cluster.ctl(&["pack", "--wait"]).code == Some(0)).then_some(())
     });
     says("deleted the states from before restores (up to generation 1)");
@@ -169,10 +170,10 @@ fn an_interrupted_restore_is_cancelled_and_leaves_no_upload() {
     ));
     set(&cluster, "pack.rate", "10KiB");
     let line = format!("exec packmaster ctl restore --yes --from {}", file.display());
-    let mut ctl = cluster.shell(&line).stderr(Stdio::piped()).spawn().unwrap();
-    let mut said = BufReader::new(ctl.stderr.take().unwrap());
+    let mut ctl = Running::start(cluster.shell(&line).stderr(Stdio::piped()));
+    let mut said = ctl.take_stderr();
     said.read_line(&mut String::new()).unwrap();
-    cluster.wait_for("the restore", 60, |cluster| {
+    cluster.wait_for("the restore", |cluster| {
         cluster.ctl(&["status"]).json()["restoring"].is_string().then_some(())
     });
     let refusal = cluster.ctl(&["restore", "--yes", "--at-seq", "2"]);
@@ -181,7 +182,7 @@ fn an_interrupted_restore_is_cancelled_and_leaves_no_upload() {
     let mut rest = String::new();
     said.read_to_string(&mut rest).unwrap();
     assert!(
-        ctl.wait().unwrap().code() == Some(1) && rest.contains("the state is unchanged"),
+        ctl.status_in_time().unwrap().code() == Some(1) && rest.contains("the state is unchanged"),
         "{rest}"
     );
     assert!(cluster.ctl(&["status"]).json()["restoring"].is_null() && n(&cluster) == "1");
@@ -238,7 +239,7 @@ fn a_backup_replaces_a_file_that_is_damaged_on_every_node() {
         (5000..5100).for_each(|offset| flip(&node.file(), at as u64 + offset));
     }
     cluster.ctl(&["verify"]);
-    cluster.wait_for("the damage on all nodes", 60, |cluster| {
+    cluster.wait_for("the damage on all nodes", |cluster| {
         cluster
             .try_status()
             .ok()?

@@ -66,8 +66,7 @@ fn start(nodes: usize, standby: &Standby) -> Option<(Cluster, u64)> {
 }
 
 fn wait_status(cluster: &Cluster, says: &str) {
-    cluster
-        .wait_for(says, 60, |cluster| cluster.ctl(&["status"]).stdout.contains(says).then_some(()));
+    cluster.wait_for(says, |cluster| cluster.ctl(&["status"]).stdout.contains(says).then_some(()));
 }
 
 fn now() -> String {
@@ -96,13 +95,13 @@ fn long_run_one_wrong_clock_of_three_dates_no_commit_and_makes_nothing_old() {
         archived(&cluster, 6);
         assert!(why_first_file_stays(&cluster, node).contains("by age"));
         set_clock(&cluster, node, 0);
-        cluster.wait_for("the right time", 60, |cluster| {
+        cluster.wait_for("the right time", |cluster| {
             (!cluster.ctl(&["status"]).stdout.contains("clock that differs")).then_some(())
         });
     }
     assert_eq!(standby.restored("archive", &format!("--at-seq {first}")), 1);
     let (wanted, wanted_seq) = (now(), seq(&cluster));
-    cluster.wait_for("a commit that is clearly later", 60, |cluster| {
+    cluster.wait_for("a commit that is clearly later", |cluster| {
         put(cluster.nodes[0].durus, 7);
         let plan = cluster.ctl(&["restore", "--dry-run", "--at-time", &wanted]).done().json();
         (plan["seq"].as_u64() == wanted_seq.parse().ok()).then_some(())

@@ -1,5 +1,7 @@
 //! Hosts that move, or that join with a wrong address.
 
+use cluster_tests::wait;
+
 use super::hosts::{APP, Hosts, SERVE};
 
 #[test]
@@ -54,7 +56,7 @@ fn a_host_that_cannot_be_reached_is_not_admitted_until_it_corrects_its_address()
 fn status_beside_a_proxy_shows_the_proxy() {
     let Some(mut hosts) = Hosts::new() else { return };
     let (_first, proxy) = (hosts.serve(), hosts.proxy(0));
-    let shown = super::hosts::wait_for("a ready proxy", || hosts.attempt(APP, "packmaster status"));
+    let shown = wait::until_ok("a ready proxy", || hosts.attempt(APP, "packmaster status"));
     assert!(shown.starts_with("Ready: ") && shown.contains("proxy   proxy1,"), "{shown}");
     hosts.wait_until(0, "the name of the invitation", |status| {
         status.proxies.connected.iter().any(|proxy| proxy.name.starts_with("proxy1 ("))
@@ -82,7 +84,7 @@ fn status_in_the_directory_of_a_silent_node_is_not_about_a_proxy() {
 fn all_nodes_move_at_once_and_the_last_one_finds_the_others_later() {
     let Some(mut hosts) = Hosts::new() else { return };
     let nodes = hosts.three_nodes_with_shipped_timing();
-    super::hosts::wait_for("the list of members", || {
+    wait::until_ok("the list of members", || {
         hosts.attempt(0, "grep '^join' site.packmaster/packmaster.toml")
     });
     drop(nodes);
@@ -116,7 +118,7 @@ fn a_copy_that_has_run_beside_its_member_does_not_take_its_place() {
             node.text().matches("a copy of a member has announced itself").count()
         };
         let wanted = [&first, &second].map(|node| count(node) + more);
-        super::hosts::wait_for("announcements", || {
+        wait::until_ok("announcements", || {
             let now = [&first, &second].map(count);
             if now[0] >= wanted[0] && now[1] >= wanted[1] {
                 Ok(())

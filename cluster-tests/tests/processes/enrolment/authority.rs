@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::fs;
 
 use cluster_tests::disks::SlowDisk;
+use cluster_tests::wait;
 use packmaster::admin::model::Status;
 
-use super::hosts::{APP, Hosts, wait_for};
+use super::hosts::{APP, Hosts};
 
 const CERT: &str = "packmaster cert --dir site.packmaster/authority";
 
@@ -75,7 +76,7 @@ fn long_run_a_copy_of_the_authority_outlives_the_first_host() {
         "openssl crl -in site-n4.packmaster/tls/crl.pem -noout -text | grep -i {}",
         serial.trim_start_matches('0')
     );
-    wait_for("the revocation", || hosts.attempt(APP, &listed));
+    wait::until_ok("the revocation", || hosts.attempt(APP, &listed));
 }
 
 #[test]
@@ -103,7 +104,7 @@ fn long_run_a_lost_authority_is_replaced_while_clients_commit() {
         hosts.path(APP, "site-proxy1.proxy/tls/ca.pem"),
     ] {
         let trusted = || fs::read_to_string(&file).unwrap();
-        wait_for("one authority", || {
+        wait::until_ok("one authority", || {
             if trusted().matches("BEGIN").count() == 1 { Ok(()) } else { Err(trusted()) }
         });
     }
@@ -154,7 +155,7 @@ fn two_holders_share_names_and_revoke_what_the_other_has_issued() {
     hosts.type_in(1, "packmaster invite --name n3; packmaster ctl authority --revoke ann");
     hosts.type_in(1, "packmaster cert --dir site-n2.packmaster/authority revoke bob");
     for status in &shells {
-        wait_for("the revocation", || match hosts.attempt(APP, status) {
+        wait::until_ok("the revocation", || match hosts.attempt(APP, status) {
             Err(refusal) if refusal.contains("was revoked") => Ok(()),
             Ok(printed) | Err(printed) => Err(printed),
         });

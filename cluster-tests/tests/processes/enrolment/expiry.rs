@@ -1,5 +1,7 @@
 //! Hosts that were off until their certificates expired, and clocks that were wrong.
 
+use cluster_tests::wait;
+
 use super::hosts::{APP, Hosts, SERVE, Terminal};
 
 const JOIN: &str = "packmaster join";
@@ -36,9 +38,7 @@ fn a_cluster_comes_back_after_a_year_without_the_member_that_was_removed() {
     hosts.wait_healthy(0, 4);
     drop(fourth);
     hosts.type_in(0, "packmaster ctl member remove n4 --wait");
-    super::hosts::wait_for("the revocation", || {
-        hosts.attempt(1, "test -e site-n2.packmaster/tls/crl.pem")
-    });
+    wait::until_ok("the revocation", || hosts.attempt(1, "test -e site-n2.packmaster/tls/crl.pem"));
     nodes.into_iter().for_each(Terminal::stop);
 
     let _others = [1, 2].map(|host| hosts.start(host, &format!("{later} {JOIN}")));

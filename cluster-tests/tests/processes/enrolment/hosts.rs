@@ -3,23 +3,23 @@
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Once};
 
 use cluster_tests::binary::packmaster;
+use cluster_tests::child::{Limited, Running};
 use cluster_tests::cluster::{STEADY_SILENCE, command_on};
 use cluster_tests::fixture::print;
 use cluster_tests::net::Net;
 use cluster_tests::python::Workload;
+use cluster_tests::wait;
 use cluster_tests::{journal, permit, stock};
 use packmaster::admin::model::{Status, Verdict};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use signal_hook::consts::SIGINT;
 use tempfile::TempDir;
-
-pub use crate::operation::guides::wait_for;
 
 pub const APP: usize = 3;
 pub const SERVE: &str = "packmaster serve --file site.durus --port 2972";
@@ -34,7 +34,7 @@ pub struct Hosts {
 
 /// A command that runs until it is stopped.
 pub struct Terminal {
-    child: Child,
+    child: Running,
     log: PathBuf,
 }
 
@@ -80,7 +80,7 @@ impl Hosts {
 
     /// The standard output if the lines succeed, and otherwise all that they have printed.
     pub fn attempt(&self, host: usize, lines: &str) -> Result<String, String> {
-        let done = self.shell(host, lines).output().unwrap();
+        let done = self.shell(host, lines).output_in_time().unwrap();
         let [out, err] = [done.stdout, done.stderr].map(|text| String::from_utf8(text).unwrap());
         if done.status.success() { Ok(out.trim().to_owned()) } else { Err(out + &err) }
     }
@@ -93,7 +93,7 @@ impl Hosts {
     /// A command that would go on running fails the test as well.
     #[track_caller]
     pub fn refuses(&self, host: usize, line: &str, says: &str) -> String {
-        let printed = self.attempt(host, &format!("timeout 60 {line}")).expect_err(line);
+        let printed = self.attempt(host, line).expect_err(line);
         assert!(printed.contains(says), "{line}\n{printed}");
         printed
     }
@@ -104,7 +104,7 @@ impl Hosts {
         let (file, mut shell) =
             (File::create(&log).unwrap(), self.shell(host, &format!("exec {line}")));
         Terminal {
-            child: shell.stdout(file.try_clone().unwrap()).stderr(file).spawn().unwrap(),
+            child: Running::start(shell.stdout(file.try_clone().unwrap()).stderr(file)),
             log,
         }
     }
@@ -152,7 +152,7 @@ impl Hosts {
     }
 
     pub fn wait_until(&self, host: usize, what: &str, holds: impl Fn(&Status) -> bool) -> Status {
-        wait_for(what, || {
+        wait::until_ok(what, || {
             let json = self.attempt(host, "packmaster status --json")?;
             serde_json::from_str(&json).ok().filter(&holds).ok_or(json)
         })
@@ -199,13 +199,13 @@ impl Hosts {
 
     /// Stops the writers, and finds each acknowledged commit in `source` on that host. Returns their counts.
     pub fn check(&self, writers: Writers, host: usize, source: &str) -> Value {
-        let (counts, journal) = (writers.workload.finish(60), writers.journal);
+        let (counts, journal) = (writers.workload.finish(), writers.journal);
         let found = Workload::start_on(
             &self.net.command(host),
             "verify.py",
             &[source, "--journal", journal.to_str().unwrap()],
         )
-        .finish(60);
+        .finish();
         assert!(
             found["problems"] == Value::Array(Vec::new()) && counts["errors"] == found["problems"],
             "{counts} {found}"
@@ -231,10 +231,9 @@ impl Writers {
             }
         };
         let before = count();
-        wait_for(
-            "commits",
-            || if count() >= before + 10 { Ok(()) } else { Err(count().to_string()) },
-        );
+        wait::until_ok("commits", || {
+            if count() >= before + 10 { Ok(()) } else { Err(count().to_string()) }
+        });
     }
 }
 
@@ -244,7 +243,10 @@ impl Terminal {
     }
 
     pub fn wait_for_text(&self, words: &str) {
-        wait_for(words, || if self.text().contains(words) { Ok(()) } else { Err(self.text()) });
+        wait::until_ok(
+            words,
+            || if self.text().contains(words) { Ok(()) } else { Err(self.text()) },
+        );
     }
 
     pub fn pid(&self) -> u32 {
@@ -252,7 +254,7 @@ impl Terminal {
     }
 
     pub fn wait_ended(&mut self) -> ExitStatus {
-        wait_for("a process to end", || {
+        wait::until_ok("a process to end", || {
             self.child.try_wait().unwrap().ok_or_else(|| fs::read_to_string(&self.log).unwrap())
         })
     }
@@ -278,8 +280,7 @@ fn stop_ignoring_sigint() {
 /// As `kill -9`.
 impl Drop for Terminal {
     fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        self.child.kill_and_wait();
         if std::thread::panicking() {
             let text = self.text();
             eprintln!(

@@ -2,7 +2,9 @@
 
 use std::fs;
 
-use super::hosts::{APP, Hosts, SERVE, Terminal, wait_for};
+use cluster_tests::wait;
+
+use super::hosts::{APP, Hosts, SERVE, Terminal};
 use super::right_database::{after, as_nobody, get, set, start};
 
 const START_OVER: &str = "To start over with an empty database: ";
@@ -95,7 +97,7 @@ fn a_node_whose_port_is_taken_names_the_old_file_only_if_that_is_in_use() {
         ("site.durus", "site.durus'. If that is the stock"),
     ] {
         let _stock = hosts.start(0, &format!("python -m durus -s --file {file} --port 2972"));
-        wait_for("the stock server", || hosts.attempt(0, &get("2972")));
+        wait::until_ok("the stock server", || hosts.attempt(0, &get("2972")));
         for line in [SERVE, &format!("{SERVE} --host 0.0.0.0"), "packmaster join"] {
             hosts.refuses(0, line, advice);
         }
@@ -104,9 +106,9 @@ fn a_node_whose_port_is_taken_names_the_old_file_only_if_that_is_in_use() {
 
 /// Repeats `serve` until a member reaches it in time, which a busy machine can prevent.
 fn wait_until_held_back(hosts: &mut Hosts, line: &str) {
-    wait_for("a refusal", || {
+    wait::until_ok("a refusal", || {
         let serve = hosts.start(0, line);
-        let has_refused = wait_for("the end of listening", || {
+        let has_refused = wait::until_ok("the end of listening", || {
             let text = serve.text();
             let has_refused = text.contains(MEMBER_WAS_HERE);
             if has_refused || text.contains("Ready: ") { Ok(has_refused) } else { Err(text) }
@@ -175,7 +177,7 @@ while True:
 
 /// Brings n1 back on an empty disk, with the commands of "A lost disk".
 fn replace_first_node(hosts: &mut Hosts) -> Terminal {
-    let join = wait_for("an invitation", || hosts.attempt(1, "packmaster invite --name n1"));
+    let join = wait::until_ok("an invitation", || hosts.attempt(1, "packmaster invite --name n1"));
     let node = hosts.start(0, &join);
     let replace = hosts.advice(1, "member replace n1");
     let next = hosts.wait_until(1, "a status", |_| true).next;

@@ -4,8 +4,9 @@ use std::process::Command;
 
 use cluster_tests::disks::SmallDisk;
 use cluster_tests::stock;
+use cluster_tests::wait;
 
-use super::hosts::{APP, Hosts, SERVE, Terminal, wait_for};
+use super::hosts::{APP, Hosts, SERVE, Terminal};
 use crate::faults::real_faults::small_disks;
 use crate::operation::guides::block;
 
@@ -74,7 +75,7 @@ for key in list(docs)[3:]: del docs[key]
 c.commit()";
     assert_eq!(hosts.type_in(APP, &stock_client(delete)), acknowledged);
     hosts.type_in(0, &block(TROUBLE, "**Step 2: delete objects"));
-    wait_for("the large file to go", || hosts.attempt(0, "! ls ../spare-*/g00000001*.durus"));
+    wait::until_ok("the large file to go", || hosts.attempt(0, "! ls ../spare-*/g00000001*.durus"));
     move_nodes(&mut hosts, &mut nodes, "**Step 3: move each node back");
 
     hosts.wait_healthy(0, count);

@@ -2,6 +2,7 @@
 
 use cluster_tests::binary::{RELEASE_0_4, release};
 use cluster_tests::fixture::print;
+use cluster_tests::wait;
 
 use super::hosts::{APP, Hosts};
 
@@ -39,7 +40,7 @@ fn a_proxy_shows_its_version_and_is_listed_until_it_is_revoked() {
     let version = env!("CARGO_PKG_VERSION");
     for command in ["status", "ctl upgrade check"] {
         let line = format!("packmaster {command} | grep 'prox.*{version}'");
-        super::hosts::wait_for("the proxy's version", || hosts.attempt(1, &line));
+        wait::until_ok("the proxy's version", || hosts.attempt(1, &line));
     }
     proxy.stop();
     hosts.type_in(1, "packmaster ctl member remove n1 --force --reason retired --wait");

@@ -1,8 +1,9 @@
 //! What becomes of the CA key and of certificates when members are removed and disks are replaced.
 
+use cluster_tests::wait;
 use packmaster::admin::model::Status;
 
-use super::hosts::{APP, Hosts, wait_for};
+use super::hosts::{APP, Hosts};
 
 fn holders(status: &Status) -> Vec<String> {
     status.authority.clone().unwrap_or_default().holders
@@ -34,7 +35,7 @@ fn the_last_holder_passes_the_key_on_when_it_is_removed() {
     assert!(first.wait_ended().success());
     assert_eq!(holders(&hosts.wait_healthy(1, 2)).len(), 1);
     hosts.type_in(1, "packmaster invite --proxy");
-    wait_for("the revocation", || find_revoked(&hosts, &serial(&before, "n1")));
+    wait::until_ok("the revocation", || find_revoked(&hosts, &serial(&before, "n1")));
 }
 
 #[test]
@@ -128,7 +129,9 @@ fn long_run_a_replaced_disk_loses_its_certificate_unless_the_new_disk_uses_it() 
     hosts.type_in(0, replace);
     let disk = hosts.wait_healthy(0, 3).nodes[2].disk_id.clone().unwrap();
     let ledger = "site.packmaster/tls/ledger.json";
-    wait_for("n1 to note the new disk", || hosts.attempt(0, &format!("grep {disk} {ledger}")));
+    wait::until_ok("n1 to note the new disk", || {
+        hosts.attempt(0, &format!("grep {disk} {ledger}"))
+    });
     assert_eq!(hosts.type_in(0, &format!("grep -c '\"revoked\": \\[\\]' {ledger}")), "1");
 
     drop(third);
@@ -136,7 +139,7 @@ fn long_run_a_replaced_disk_loses_its_certificate_unless_the_new_disk_uses_it() 
     let join = hosts.type_in(0, "packmaster invite --name n3");
     let _third = hosts.start(2, &join);
     assert!(hosts.type_in(0, replace).contains("old disk is revoked automatically"));
-    wait_for("the revocation", || find_revoked(&hosts, &old));
+    wait::until_ok("the revocation", || find_revoked(&hosts, &old));
     let new = serial(&hosts.wait_healthy(0, 3), "n3");
     assert!(new != old && find_revoked(&hosts, &new).is_err());
 }

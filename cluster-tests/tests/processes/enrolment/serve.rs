@@ -2,7 +2,9 @@
 
 use std::fs;
 
-use super::hosts::{APP, Hosts, SERVE, wait_for};
+use cluster_tests::wait;
+
+use super::hosts::{APP, Hosts, SERVE};
 use crate::copies::archive_encrypted::{PUBLIC, SECRET};
 use crate::operation::guides::block;
 
@@ -93,7 +95,7 @@ fn the_options_of_a_stock_server_work() {
     let line = "packmaster serve --file=site.durus --address \"$PWD/s\" --umask 077 --logfile log --logginglevel 20 \
         --gcbytes 5000000 --repair";
     let mut node = hosts.start(0, line);
-    wait_for("the setting", || {
+    wait::until_ok("the setting", || {
         hosts.attempt(0, "packmaster ctl config show --json | grep 5000000")
     });
     hosts.type_in(0, "test -S s && grep -q 'node is up' log && packmaster status --node 127.0.0.1");
@@ -165,8 +167,8 @@ fn leaving_ends_the_cluster_and_keeps_every_commit() {
     hosts.refuses(1, "packmaster join --data site-n2.packmaster", "`packmaster leave` has written");
     // It must not look for another cluster on this host.
     hosts.refuses(1, "packmaster leave other.durus --yes", "`packmaster leave` has written");
-    let again = hosts
-        .type_in(2, "timeout 60 packmaster node --config site-n3.packmaster/packmaster.toml 2>&1");
+    let again =
+        hosts.type_in(2, "packmaster node --config site-n3.packmaster/packmaster.toml 2>&1");
     assert!(
         again.contains("was removed from its cluster") && !again.contains("node is up"),
         "{again}"
@@ -211,7 +213,7 @@ fn a_restored_cluster_has_the_old_settings_and_the_archive_only_if_it_takes_it_o
     let Some(mut hosts) = Hosts::new() else { return };
     let archive = hosts.path(0, "shop").display().to_string();
     let shows = |hosts: &Hosts, host, verb: &str, text: &str| {
-        wait_for(text, || {
+        wait::until_ok(text, || {
             let shown = hosts.type_in(host, &format!("packmaster ctl {verb} || true"));
             if shown.contains(text) { Ok(()) } else { Err(shown) }
         });
@@ -233,7 +235,7 @@ fn a_restored_cluster_has_the_old_settings_and_the_archive_only_if_it_takes_it_o
     );
     shows(&hosts, 0, "status", "at most");
     hosts.type_in(0, "packmaster ctl pack --wait; packmaster ctl config set archive.keep 9days");
-    wait_for("the new setting in the archive", || {
+    wait::until_ok("the new setting in the archive", || {
         let found = hosts.type_in(0, "grep -l 9days shop/*n000002*/* || true");
         if found.is_empty() { Err(found) } else { Ok(()) }
     });

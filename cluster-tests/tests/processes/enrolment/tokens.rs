@@ -1,12 +1,13 @@
 //! What a token lets in, and what it does not.
 
 use std::fs;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+use cluster_tests::wait;
 use packmaster::enrolment::token;
 use packmaster::proto::entry::Token;
 
-use super::hosts::{APP, Hosts, wait_for};
+use super::hosts::{APP, Hosts};
 
 fn changed(line: &str, change: impl FnOnce(&mut Token)) -> String {
     let mut token = token::decode(line).unwrap();
@@ -53,7 +54,9 @@ fn wrong_used_expired_and_withdrawn_tokens_are_refused() {
     hosts.type_in(1, "packmaster invite --withdraw n3");
     hosts.refuses(2, &withdrawn, "was withdrawn");
     let expired = hosts.type_in(0, "packmaster invite --witness --expires-in 1s");
-    wait_for("the token to expire", || hosts.attempt(1, "packmaster invite --list | grep expired"));
+    wait::until_ok("the token to expire", || {
+        hosts.attempt(1, "packmaster invite --list | grep expired")
+    });
     hosts.refuses(2, &expired, "expired at");
 
     let exports = hosts.type_in(APP, &hosts.type_in(0, "packmaster invite --operator --name ann"));
@@ -100,11 +103,9 @@ fn a_join_is_interrupted_at_each_step_and_repeated() {
     for step in ["tls/cert.pem", "packmaster.toml", "identity.toml", "promise"] {
         let (_joining, path) =
             (hosts.start(1, &line), hosts.path(1, "site-n2.packmaster").join(step));
-        let began = Instant::now();
-        while !path.exists() {
-            assert!(began.elapsed().as_secs() < 120, "{step} is missing");
-            std::thread::sleep(std::time::Duration::from_millis(1));
-        }
+        wait::until_ok_every(Duration::from_millis(1), step, || {
+            path.metadata().map_err(|error| error.to_string())
+        });
     }
     drop(first);
     let (_second, _first) = (hosts.start(1, &line), hosts.start(0, super::hosts::SERVE));

@@ -2,8 +2,9 @@
 
 use cluster_tests::binary::{PREVIOUS, RELEASE_0_3, release};
 use cluster_tests::fixture::print;
+use cluster_tests::wait;
 
-use super::hosts::{APP, Hosts, SERVE, wait_for};
+use super::hosts::{APP, Hosts, SERVE};
 
 #[test]
 #[ignore = "the long run"]
@@ -57,9 +58,11 @@ fn upgrade_in_place(created_by: (&str, &str)) {
         hosts.wait_healthy(0, 3);
     }
     hosts.type_in(2, "packmaster ctl authority --revoke ann");
-    wait_for("the revocation", || match hosts.attempt(APP, &format!("{ann}; packmaster status")) {
-        Err(refusal) if refusal.contains("was revoked") => Ok(()),
-        Ok(printed) | Err(printed) => Err(printed),
+    wait::until_ok("the revocation", || {
+        match hosts.attempt(APP, &format!("{ann}; packmaster status")) {
+            Err(refusal) if refusal.contains("was revoked") => Ok(()),
+            Ok(printed) | Err(printed) => Err(printed),
+        }
     });
     writers.wait_for_commits();
     hosts.check_undisturbed(writers, 0);

@@ -11,9 +11,10 @@ use std::time::{Duration, Instant};
 use cluster_tests::disks::SmallDisk;
 use cluster_tests::fixture::print;
 use cluster_tests::python::Workload;
+use cluster_tests::wait::{self, LONG_LIMIT};
 use packmaster::admin::model::{Status, Verdict};
 
-use super::hosts::{APP, Hosts, SERVE, Terminal, wait_for};
+use super::hosts::{APP, Hosts, SERVE, Terminal};
 
 /// Durus stores this many random bytes in a record of 128 KiB.
 const PIECE_BYTES: u64 = 107_700;
@@ -114,7 +115,7 @@ impl Site {
         let first = format!("--first={}", self.stored_pieces);
         let arguments = [&[slots.as_str(), &size, &first], options].concat();
         let client = Workload::start_on(&self.hosts.net.command(APP), "aging.py", &arguments);
-        client.finish(300)["pieces"].as_u64().unwrap()
+        client.finish_within(LONG_LIMIT)["pieces"].as_u64().unwrap()
     }
 
     /// Fails if a commit is refused.
@@ -156,7 +157,7 @@ impl Site {
     }
 
     fn wait_until_check_passes(&self) {
-        wait_for("a status without problems", || {
+        wait::until_ok("a status without problems", || {
             self.hosts.attempt(0, "packmaster status --check")
         });
     }
@@ -212,7 +213,7 @@ fn long_run_two_years_alone_lose_no_commit_and_never_lack_space() {
 
     // The 90 days that are kept begin after the commits of the third month from the end, and before those of the last.
     let [.., expired_seq, _, kept_seq, _] = month_end_seqs[..] else { unreachable!() };
-    wait_for("an archive that begins 90 days ago", || match site.first_archived_seq()? {
+    wait::until_ok("an archive that begins 90 days ago", || match site.first_archived_seq()? {
         seq if expired_seq < seq && seq <= kept_seq => Ok(()),
         seq => Err(format!("it begins at {seq}, and the months end at {month_end_seqs:?}")),
     });

@@ -89,7 +89,7 @@ fn restart_damaged(cluster: &mut Cluster, kills: bool, places: [Places<'_>; 3]) 
 }
 
 fn wait_for_master(cluster: &Cluster) -> usize {
-    cluster.wait_for("a master", 60, |cluster| {
+    cluster.wait_for("a master", |cluster| {
         cluster.try_status().ok()?.master.map(|name| cluster.index(&name))
     })
 }
@@ -162,7 +162,7 @@ fn the_same_damage_everywhere_is_kept_and_named_and_a_backup_repairs_it() {
     fs::write(&backup, bytes).expect("write the backup");
     let at = |file: &Path| vec![data_of(file, 16)];
     restart_damaged(&mut cluster, true, [&at, &at, &at]);
-    let status = cluster.wait_for("all nodes to give up", 60, |cluster| {
+    let status = cluster.wait_for("all nodes to give up", |cluster| {
         let status = cluster.try_status().ok()?;
         let next = status.next.concat();
         assert!(!next.contains("recovers automatically"), "{next}");
@@ -205,7 +205,7 @@ fn verify_does_not_wait_for_a_repair_that_no_node_can_supply() {
     cluster.nodes.iter().for_each(|node| spoil(&node.file(), data_of(&node.file(), 16)));
     // The first run finds the damage. The second one cannot begin before the repair.
     for _ in 0..2 {
-        let verified = cluster.type_line("timeout 100 packmaster ctl verify --wait --timeout 3s");
+        let verified = cluster.type_line("packmaster ctl verify --wait --timeout 3s");
         assert_eq!(verified.code, Some(1), "{}", verified.stderr);
         assert_eq!(verified.stdout.lines().count(), 3, "{}", verified.stdout);
     }

@@ -8,11 +8,10 @@ use std::time::Duration;
 
 use cluster_tests::client::{Client, Committed, Loaded, record};
 use cluster_tests::cluster::Cluster;
+use cluster_tests::wait::LIMIT;
 
 /// A commit that is not acknowledged within this time is waiting for a node.
 const WAITS: Duration = Duration::from_millis(1500);
-/// A commit that waits for no node is acknowledged long before this.
-const SOON: Duration = Duration::from_secs(10);
 
 /// Commits in another thread, which sends the client back when the commit is acknowledged.
 fn commit_aside(mut client: Client, oid: u64, data: &'static [u8]) -> Receiver<Client> {
@@ -39,7 +38,7 @@ fn client_with_root(cluster: &Cluster, node: usize) -> Client {
 /// Changes the setting, and waits until the master uses it.
 fn set_durability(cluster: &Cluster, master: usize, value: &str) {
     cluster.ctl(&["config", "set", "durability", value]).done();
-    cluster.wait_for("the setting", 10, |cluster| {
+    cluster.wait_for("the setting", |cluster| {
         (cluster.try_status_of(master).ok()?.durability == value).then_some(())
     });
 }
@@ -53,7 +52,7 @@ fn with_durability_all_commits_wait_for_a_frozen_slave() {
     let client = client_with_root(&cluster, master);
     set_durability(&cluster, master, "all");
     let client = commit_aside(client, 0, b"all there")
-        .recv_timeout(SOON)
+        .recv_timeout(LIMIT)
         .expect("a commit with all nodes running");
 
     cluster.stop(stopped);
@@ -64,7 +63,7 @@ fn with_durability_all_commits_wait_for_a_frozen_slave() {
     reader.sync().unwrap();
     assert!(matches!(reader.load(0).unwrap(), Loaded::Record(_)), "another client cannot read");
     let name = cluster.nodes[stopped].name.clone();
-    let status = cluster.wait_for("the status to say for which node commits wait", 20, |cluster| {
+    let status = cluster.wait_for("the status to say for which node commits wait", |cluster| {
         let status = cluster.try_status().ok()?;
         status.summary.contains(&format!("Commits wait for {name}")).then_some(status)
     });
@@ -74,13 +73,13 @@ fn with_durability_all_commits_wait_for_a_frozen_slave() {
 
     cluster.cont(stopped);
     let client =
-        waits.recv_timeout(SOON).expect("the commit is acknowledged when the slave continues");
+        waits.recv_timeout(LIMIT).expect("the commit is acknowledged when the slave continues");
     // Changing the setting also releases what waits.
     cluster.stop(stopped);
     let waits = commit_aside(client, 0, b"released");
     assert_eq!(waits.recv_timeout(WAITS).err(), Some(RecvTimeoutError::Timeout));
     set_durability(&cluster, master, "majority");
-    waits.recv_timeout(SOON).expect("the commit is acknowledged when the setting changes");
+    waits.recv_timeout(LIMIT).expect("the commit is acknowledged when the setting changes");
     cluster.cont(stopped);
     cluster.wait_level();
     cluster.finish();
@@ -118,7 +117,7 @@ fn with_durability_local_lost_commits_are_counted_named_and_kept() {
     reader.commit(&[(0, record(0, b"afterwards", &[]))]).unwrap();
 
     cluster.launch(master);
-    let told = cluster.wait_for("the loss in status", 30, |cluster| {
+    let told = cluster.wait_for("the loss in status", |cluster| {
         let told = cluster.ctl(&["status"]).json();
         (told["durability_now"]["lost_transactions"] == 3).then_some(told)
     });

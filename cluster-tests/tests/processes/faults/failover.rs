@@ -42,7 +42,7 @@ fn a_frozen_master_acknowledges_nothing() {
         cluster.stop(master);
         let since = monotonic();
         load.expect_commits(&cluster, since);
-        let elected = cluster.wait_for("a new master", 20, |cluster| {
+        let elected = cluster.wait_for("a new master", |cluster| {
             let status = cluster.try_status().ok()?;
             (status.epoch > epoch && status.master.is_some()).then_some(status)
         });
@@ -52,7 +52,7 @@ fn a_frozen_master_acknowledges_nothing() {
         assert!(load.acknowledged(&stale, since) <= 1, "a frozen process has answered");
         cluster.cont(master);
         let woken =
-            cluster.wait_for("its first answer", 20, |cluster| cluster.try_status_of(master).ok());
+            cluster.wait_for("its first answer", |cluster| cluster.try_status_of(master).ok());
         let knows = woken.epoch >= elected.epoch || woken.verdict == "unavailable";
         assert!(knows, "the old master says that it serves: {woken:?}");
         let status = cluster.wait_healthy();
@@ -73,11 +73,11 @@ fn a_frozen_master_acknowledges_nothing() {
 fn nodes_with_slow_disks_replace_their_raft_leader() {
     let mut cluster = Builder::default().shipped_timing().slow_disks().start();
     let leader =
-        cluster.wait_for("a Raft leader", 20, |cluster| cluster.try_status().ok()?.raft_leader);
+        cluster.wait_for("a Raft leader", |cluster| cluster.try_status().ok()?.raft_leader);
     let (lost, survivor) = (cluster.index(&leader), (cluster.index(&leader) + 1) % 3);
     cluster.nodes.iter().for_each(|node| node.slow_disk().set_ms(600));
     cluster.kill(lost);
-    cluster.wait_for("another Raft leader and a master", 60, |cluster| {
+    cluster.wait_for("another Raft leader and a master", |cluster| {
         let status = cluster.try_status_of(survivor).ok()?;
         (status.raft_leader? != leader && status.master? != leader).then_some(())
     });
@@ -105,7 +105,7 @@ fn clients_do_not_notice_promotes() {
         let since = monotonic();
         cluster.ctl(&["promote", &name, "--reason", "requested by the test"]).done();
         load.expect_commits(&cluster, since);
-        let status = cluster.wait_for("the promote to complete", 20, |cluster| {
+        let status = cluster.wait_for("the promote to complete", |cluster| {
             let moved = |status: &Status| status.master.as_ref() == Some(&name);
             cluster.try_status().ok().filter(|status| moved(status) && status.is_healthy())
         });
@@ -152,7 +152,7 @@ fn a_node_without_a_majority_acknowledges_nothing() {
     }
     // Commits that were acknowledged before had a majority. From now on there is none.
     let alone = monotonic();
-    cluster.wait_for("the node to report that it has no majority", 20, |cluster| {
+    cluster.wait_for("the node to report that it has no majority", |cluster| {
         cluster
             .try_status()
             .ok()
@@ -188,7 +188,7 @@ fn a_damaged_file_is_recovered_from_the_other_nodes() {
     bytes[middle] ^= 4;
     std::fs::write(&file, &bytes).unwrap();
     cluster.launch(victim);
-    cluster.wait_for("the damaged node to count again", 20, |cluster| {
+    cluster.wait_for("the damaged node to count again", |cluster| {
         cluster.nodes[victim].log_text().contains("recovered: this node votes").then_some(())
     });
     cluster.wait_healthy();

@@ -31,7 +31,7 @@ fn apart() -> (Cluster, usize, usize) {
 }
 
 fn wait_for_generation_2(cluster: &Cluster) {
-    cluster.wait_for("generation 2 on every node", 30, |cluster| {
+    cluster.wait_for("generation 2 on every node", |cluster| {
         let status = cluster.try_status().ok()?;
         status.nodes.iter().all(|node| node.generation == 2).then_some(())
     });
@@ -97,7 +97,7 @@ fn a_late_cancel_does_not_cancel_the_next_pack() {
         let line = format!("USER={LATE_USER} packmaster ctl pack --cancel --node {node}");
         let cluster = &cluster;
         let late = scope.spawn(move || cluster.type_line(&line));
-        cluster.wait_for("the cancel to be on the line", 30, |cluster| {
+        cluster.wait_for("the cancel to be on the line", |cluster| {
             cluster.lines().holds(master, leader, LATE_USER.as_bytes()).then_some(())
         });
         cluster.ctl_on(leader, &["pack", "--cancel"]).done();

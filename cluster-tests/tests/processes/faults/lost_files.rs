@@ -6,16 +6,15 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use cluster_tests::child::Limited;
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::damage::{BLOCK, Damage, cut_torn_end, flip, offset_map};
 use cluster_tests::fixture::{Fixture, Place, print};
+use cluster_tests::wait;
 
 use crate::packs::pack::wait_linked;
-
-/// A node that has lost its file does not count before the next epoch, and such an epoch begins at most once a minute.
-const HEALED_WITHIN: Duration = Duration::from_secs(90);
 
 /// Damage to the directory of a node that is not running.
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -113,7 +112,7 @@ impl Do {
 
 fn copy_dir(from: &Path, to: &Path, follow: bool) {
     let flags = if follow { "-rLT" } else { "-rdT" };
-    let done = std::process::Command::new("cp").arg(flags).arg(from).arg(to).status();
+    let done = std::process::Command::new("cp").arg(flags).arg(from).arg(to).status_in_time();
     assert!(done.expect("run cp").success(), "cp {flags}");
 }
 
@@ -134,20 +133,14 @@ fn begin(name: &str, seed: u64) -> Fixture {
 /// this node is asked, since the others may still report the state of its previous process for a moment.
 fn words_until_healthy(cluster: &Cluster, i: usize) -> BTreeSet<String> {
     let mut words = BTreeSet::new();
-    let deadline = Instant::now() + HEALED_WITHIN;
     let name = &cluster.nodes[i].name;
-    loop {
-        let status = cluster.try_status_of(i);
-        if let Ok(status) = &status {
-            words.insert(status.node(name).state.clone());
-            if status.is_healthy() {
-                return words;
-            }
-        }
-        assert!(Instant::now() < deadline, "{name} has not recovered: {status:#?}");
-        // Often, since some states last only milliseconds.
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    // Often, since some states last only milliseconds.
+    wait::until_ok_every(Duration::from_millis(10), &format!("{name} to recover"), || {
+        let status = cluster.try_status_of(i)?;
+        words.insert(status.node(name).state.clone());
+        if status.is_healthy() { Ok(()) } else { Err(format!("{status:#?}")) }
+    });
+    words
 }
 
 fn is_whole(data: &Path) -> bool {
@@ -208,7 +201,7 @@ fn long_run_a_node_recovers_from_cut_zeroed_and_swapped_blocks() {
 /// Resumes elections when the status has shown the recovery.
 fn launch_and_see_it_recover(cluster: &mut Cluster, i: usize) {
     cluster.launch(i);
-    cluster.wait_for("the status to show the recovery", 20, |cluster| {
+    cluster.wait_for("the status to show the recovery", |cluster| {
         cluster.try_status().ok()?.nodes[i].state.find("recovering")
     });
     cluster.ctl(&["resume"]).done();
@@ -287,7 +280,7 @@ fn long_run_a_new_disk_takes_the_place_of_a_lost_one_under_load() {
         fixture.wait_for_commits("commits without the disk", 20);
         fixture.cluster.launch(i);
         let says = format!("ctl member replace {}", fixture.cluster.nodes[i].name);
-        let typed = fixture.cluster.wait_for(&says, 20, |cluster| {
+        let typed = fixture.cluster.wait_for(&says, |cluster| {
             cluster.try_status().ok()?.next.into_iter().find(|line| line.contains(&says))
         });
         fixture.cluster.type_line(typed.split("  #").next().unwrap()).done();
@@ -407,7 +400,7 @@ fn long_run_no_master_is_elected_while_no_undamaged_file_has_all_commits() {
         .collect();
     launch_all(&mut fixture);
     let says = "may be committed, but no undamaged file has them";
-    let status = fixture.cluster.wait_for(says, 20, |cluster| {
+    let status = fixture.cluster.wait_for(says, |cluster| {
         cluster.try_status().ok().filter(|status| status.summary.contains(says))
     });
     for node in &fixture.cluster.nodes {
@@ -442,7 +435,7 @@ fn a_single_node_without_its_data_file_does_not_start() {
         fs::copy(real, data.join("g00000009.durus")).unwrap();
         what.perform(&data);
         cluster.launch(0);
-        assert!(!cluster.wait_ended(0, 20).success(), "{what:?}");
+        assert!(!cluster.wait_ended(0).success(), "{what:?}");
         let log = cluster.nodes[0].log_text();
         assert!(
             log.contains("put the data directory back")

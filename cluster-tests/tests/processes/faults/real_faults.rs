@@ -23,8 +23,6 @@ const SOAK_DISK_MIB: u32 = 1024;
 const NEARLY_FULL: u64 = 6 << 20;
 /// With this delay for each sync, the node counts its disk as stuck.
 const STUCK_MS: u64 = 600_000;
-/// A limit against hangs. The disk stays full or stuck until the cluster has reacted.
-const PATIENCE_S: u64 = 60;
 
 fn place(host: usize, nodes: &[usize], packs: bool) -> Place {
     Place { host, nodes: nodes.to_vec(), packs }
@@ -176,7 +174,7 @@ fn fill(fixture: &mut Fixture, whom: Whom) {
     let name = fixture.cluster.nodes[i].name.clone();
     fixture.harm(i);
     fixture.cluster.nodes[i].small_disk().fill(NEARLY_FULL);
-    fixture.cluster.wait_for("the nearly full disk to be reported", PATIENCE_S, |cluster| {
+    fixture.cluster.wait_for("the nearly full disk to be reported", |cluster| {
         let status = cluster.try_status().ok()?;
         let mut hints = status.next.iter().filter(|line| line.contains("df -h"));
         let told = hints.find(|line| line.contains(&format!("{name} is failing")));
@@ -202,9 +200,9 @@ fn fill(fixture: &mut Fixture, whom: Whom) {
     fixture.cluster.kill(i);
     fixture.cluster.nodes[i].small_disk().fill(0);
     fixture.cluster.launch(i);
-    fixture.cluster.wait_for("the node to start on its full disk", PATIENCE_S, |cluster| {
-        cluster.try_status_of(i).ok()
-    });
+    fixture
+        .cluster
+        .wait_for("the node to start on its full disk", |cluster| cluster.try_status_of(i).ok());
     wait_until_full(fixture, &name);
     fixture.wait_for_commits("commits after a restart on a full disk", 20);
     assert!(
@@ -218,7 +216,7 @@ fn fill(fixture: &mut Fixture, whom: Whom) {
 
 /// Waits for the end of a pack that began before the node's disk was nearly full. No other one begins while it is.
 fn has_missed_a_pack(fixture: &Fixture, name: &str) -> bool {
-    fixture.cluster.wait_for("the end of a pack", 60, |cluster| {
+    fixture.cluster.wait_for("the end of a pack", |cluster| {
         let status =
             cluster.try_status().ok().filter(|it| it.pack.is_none() && it.master.is_some())?;
         Some(status.node(name).generation < status.generation.as_ref()?.number)
@@ -226,7 +224,7 @@ fn has_missed_a_pack(fixture: &Fixture, name: &str) -> bool {
 }
 
 fn wait_until_full(fixture: &Fixture, name: &str) {
-    fixture.cluster.wait_for("the full disk to be reported", PATIENCE_S, |cluster| {
+    fixture.cluster.wait_for("the full disk to be reported", |cluster| {
         (cluster.try_status().ok()?.node(name).state == "failing: its disk is full").then_some(())
     });
 }
@@ -239,7 +237,6 @@ fn slow_down(fixture: &mut Fixture, whom: Whom, ms: u64) {
     if ms >= STUCK_MS {
         fixture.cluster.wait_for(
             "another master and Raft leader than the node with the stuck disk",
-            PATIENCE_S,
             |cluster| {
                 let status = cluster.try_status().ok()?;
                 (status.master? != name && status.raft_leader? != name).then_some(())
@@ -326,7 +323,7 @@ fn target(fixture: &mut Fixture, proxy: &Proxy, as_master: bool) -> usize {
 }
 
 fn works_without(fixture: &mut Fixture, proxy: &Proxy, node: usize) {
-    fixture.cluster.wait_for("the proxy to leave the node", 20, |cluster| {
+    fixture.cluster.wait_for("the proxy to leave the node", |cluster| {
         (proxy.followed(cluster) != node).then_some(())
     });
     fixture.wait_for_commits("commits without the node", 30);

@@ -54,7 +54,7 @@ fn start(cluster: &mut Cluster) -> String {
 fn refused_start(cluster: &mut Cluster) -> String {
     let before = cluster.nodes[0].log_text().len();
     cluster.launch(0);
-    assert_eq!(cluster.wait_ended(0, 30).code(), Some(1));
+    assert_eq!(cluster.wait_ended(0).code(), Some(1));
     let log = cluster.nodes[0].log_text().split_off(before);
     assert!(log.contains("Mount the disk"), "{log}");
     let (_, command) = log.split_once("on purpose: ").expect("the other way on");

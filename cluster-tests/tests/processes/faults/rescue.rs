@@ -3,15 +3,14 @@
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use cluster_tests::cluster::{Builder, Certificates, Cluster};
+use cluster_tests::wait;
 use packmaster::security::Role;
 use serde_json::Value;
 
 use crate::support::common::python;
-
-const SOON_S: u64 = 20;
 
 /// Adds `number` to the list in the root with stock Durus, and returns the whole list.
 fn add(at: SocketAddr, number: usize) -> String {
@@ -38,7 +37,7 @@ fn show(cluster: &Cluster, places: &[&Path]) -> Value {
 fn let_in(cluster: &mut Cluster, i: usize, asked: usize) {
     cluster.launch(i);
     let says = format!("ctl member replace {}", cluster.nodes[i].name);
-    let line = cluster.wait_for(&says, SOON_S, |cluster| {
+    let line = cluster.wait_for(&says, |cluster| {
         let next = cluster.try_status_of(asked).ok()?.next;
         next.into_iter().find(|line| line.contains(&says))
     });
@@ -82,12 +81,12 @@ fn a_cluster_continues_on_the_last_disk_and_old_nodes_do_no_harm() {
     assert!(again.stderr.contains("was chosen before"), "{again:?}");
 
     cluster.launch(last);
-    cluster.wait_for("a master", SOON_S, |cluster| cluster.try_status().ok()?.master);
+    cluster.wait_for("a master", |cluster| cluster.try_status().ok()?.master);
     assert_eq!(add(cluster.nodes[last].durus, 4), "1 2 4");
     let_in(&mut cluster, old, last);
     let_in(&mut cluster, lost, last);
     // The cluster is healthy and level already while the two nodes are still becoming voters.
-    cluster.wait_for("all nodes to count", 60, |cluster| {
+    cluster.wait_for("all nodes to count", |cluster| {
         let status = cluster.try_status().ok()?;
         (status.is_healthy() && status.is_level() && status.survives_failures == 1).then_some(())
     });
@@ -128,7 +127,7 @@ fn a_directory_without_its_raft_log_and_a_data_file_alone_are_enough() {
     assert_eq!(told["loss"]["accept_loss"], "unknown", "{told:#}");
     cluster.type_line(told["next"].as_str().unwrap()).done();
     cluster.launch(0);
-    cluster.wait_for("a master", SOON_S, |cluster| cluster.try_status().ok()?.master);
+    cluster.wait_for("a master", |cluster| cluster.try_status().ok()?.master);
     assert_eq!(add(cluster.nodes[0].durus, 2), "1 2");
 
     cluster.terminate(0);
@@ -139,7 +138,7 @@ fn a_directory_without_its_raft_log_and_a_data_file_alone_are_enough() {
     let told = show(&cluster, &[&data]);
     cluster.type_line(told["next"].as_str().unwrap()).done();
     cluster.launch(0);
-    cluster.wait_for("a master", SOON_S, |cluster| cluster.try_status().ok()?.master);
+    cluster.wait_for("a master", |cluster| cluster.try_status().ok()?.master);
     assert_eq!(add(cluster.nodes[0].durus, 3), "1 2 3");
     let_in(&mut cluster, 1, 0);
     cluster.wait_healthy();
@@ -156,13 +155,13 @@ fn a_node_that_is_starting_again_can_be_stopped() {
     let told = show(&cluster, &[&cluster.nodes[0].data]);
     cluster.type_line(told["next"].as_str().expect("a command")).done();
     cluster.launch(0);
-    cluster.wait_for("a master", SOON_S, |cluster| cluster.try_status().ok()?.master);
+    cluster.wait_for("a master", |cluster| cluster.try_status().ok()?.master);
     cluster.launch(1);
-    let deadline = Instant::now() + Duration::from_secs(SOON_S);
     // Without a pause, since the moment is short.
-    while !cluster.nodes[1].log_text().contains("node stops") {
-        assert!(Instant::now() < deadline, "the old node does not start again");
-    }
+    wait::until_ok_every(Duration::ZERO, "the old node to start again", || {
+        let log = cluster.nodes[1].log_text();
+        log.find("node stops").ok_or(log)
+    });
     cluster.terminate(1);
     cluster.finish();
 }
@@ -196,7 +195,7 @@ fn nodes_that_refuse_the_certificate_are_not_lost() {
     cluster.terminate(0);
     assert_others_run(&cluster, Path::new(""), "TLS");
     assert_others_run(&cluster, &stranger(&cluster), "trusted CA");
-    cluster.wait_for("the right certificate to show the master", SOON_S, |cluster| {
+    cluster.wait_for("the right certificate to show the master", |cluster| {
         let line = format!("packmaster ctl rescue show {:?}", cluster.nodes[0].data);
         cluster.type_line(&line).stdout.contains("has a master").then_some(())
     });
@@ -231,7 +230,7 @@ fn running_nodes_need_no_rescue() {
     let suggests_rescue = |next: &[String]| next.iter().any(|line| line.contains("ctl rescue"));
     cluster.kill(2);
     cluster.stop(1);
-    let status = cluster.wait_for("n1 to miss the others", SOON_S, |cluster| {
+    let status = cluster.wait_for("n1 to miss the others", |cluster| {
         let status = cluster.try_status_of(0).ok()?;
         status.nodes[1..].iter().all(|node| !node.answering).then_some(status)
     });
@@ -243,12 +242,12 @@ fn running_nodes_need_no_rescue() {
     cluster.launch(0);
     let socket = cluster.nodes[0].data.join("ctl.sock");
     let ask = format!("packmaster ctl status --node {socket:?}");
-    let status = cluster.wait_for("n1 to be refused", SOON_S, |cluster| {
+    let status = cluster.wait_for("n1 to be refused", |cluster| {
         Some(cluster.type_line(&ask).stdout).filter(|text| text.contains("cannot connect"))
     });
     assert!(!status.contains("ctl rescue"), "n2 only has no TLS: {status}");
     cluster.kill(1);
-    cluster.wait_for("the advice, now that n2 is gone", SOON_S, |cluster| {
+    cluster.wait_for("the advice, now that n2 is gone", |cluster| {
         cluster.type_line(&ask).stdout.contains("rescue show").then_some(())
     });
     cluster.finish();
@@ -262,7 +261,7 @@ fn the_directory_of_a_removed_member_is_neither_suggested_nor_accepted() {
     add(cluster.nodes[master].durus, 1);
     let name = cluster.nodes[removed].name.clone();
     cluster.ctl(&["member", "remove", &name, "--force", "--reason", "test"]).done();
-    cluster.wait_ended(removed, 60);
+    cluster.wait_ended(removed);
     cluster.running().into_iter().for_each(|node| cluster.kill(node));
     // The node may have heard of its removal before its Raft log had it. A node of `join` then writes this marker.
     let data = &cluster.nodes[removed].data;

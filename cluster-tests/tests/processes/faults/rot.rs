@@ -61,7 +61,7 @@ fn damage(fixture: &mut Fixture, i: usize, what: &[Damage], damaged: &mut Vec<Da
     // Read before any damage, which may hit the length fields that these offsets come from.
     let (map, base) = (offset_map(&file), tail(&file));
     // Spare the last block: not all nodes may know yet that its transactions are committed.
-    let end = fixture.cluster.wait_for("a tail of more than two blocks", 30, |_| {
+    let end = fixture.cluster.wait_for("a tail of more than two blocks", |_| {
         let len = fs::metadata(&file).expect("the length of the file").len();
         (len > base + 2 * BLOCK).then(|| len - BLOCK)
     });
@@ -122,11 +122,11 @@ fn heals(name: &str, seed: u64, what: &[Damage]) {
         // The next round must not damage an old file, which nobody reads any more.
         wait_linked(&fixture.cluster, packed["generation"].as_u64().expect("the new generation"));
     }
-    fixture.cluster.wait_for("every block to be repaired", 30, |cluster| {
+    fixture.cluster.wait_for("every block to be repaired", |cluster| {
         (sum(cluster, "blocks_unrepaired") == 0).then_some(())
     });
     // The status learns of the other nodes' repairs from their next heartbeats.
-    let repaired = fixture.cluster.wait_for("the same repairs as in the metrics", 30, |cluster| {
+    let repaired = fixture.cluster.wait_for("the same repairs as in the metrics", |cluster| {
         let status = cluster.try_status().ok().filter(|status| status.is_healthy())?;
         let told: u64 = status.nodes.iter().map(|node| node.rot.repaired_blocks).sum();
         (told == sum(cluster, "blocks_repaired_total")).then_some(told)
@@ -195,7 +195,7 @@ fn two_damaged_bases_are_repaired_with_an_outdated_third_file() {
     client.store(oids[0], &[1; SIZE]);
     cluster.wait_level();
     let base = tail(&cluster.nodes[master].file());
-    cluster.wait_for("the tables to be saved", 15, |cluster| {
+    cluster.wait_for("the tables to be saved", |cluster| {
         let saved = |i: usize| {
             let file = fs::canonicalize(cluster.nodes[i].file()).ok()?;
             let len = fs::metadata(format!("{}.crc", file.display())).ok()?.len();
@@ -207,7 +207,7 @@ fn two_damaged_bases_are_repaired_with_an_outdated_third_file() {
     for nth in 0..3 {
         client.store(oids[1], &[nth; SIZE]);
     }
-    cluster.wait_for("the slave to have the last commit", 15, |cluster| {
+    cluster.wait_for("the slave to have the last commit", |cluster| {
         let status = cluster.try_status_of(master).ok()?;
         (status.nodes[slave].durable_seq == status.nodes[master].durable_seq).then_some(())
     });

@@ -6,13 +6,12 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::Command;
 
+use cluster_tests::child::Limited;
 use cluster_tests::client::{Client, Loaded};
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::proxy::Proxy;
 use cluster_tests::stock;
 use serde_json::Value;
-
-const SOON_S: u64 = 60;
 
 const BEGIN: &str = "
 import sys, durus.serialize
@@ -41,8 +40,10 @@ const SHOW: &str = "print(*(root[name].get('text', 'empty').strip('-') for name 
 /// Runs stock Durus on a port or a file.
 fn stock(place: &str, script: &str) -> String {
     let mut python = Command::new(stock::python());
-    let output =
-        python.args(["-c", &format!("{BEGIN}{script}"), place]).output().expect("run Python");
+    let output = python
+        .args(["-c", &format!("{BEGIN}{script}"), place])
+        .output_in_time()
+        .expect("run Python");
     assert!(output.status.success(), "{output:?}");
     String::from_utf8(output.stdout).expect("text").trim().to_owned()
 }
@@ -65,7 +66,7 @@ fn damage(path: &Path, text: &str) -> Vec<u8> {
 
 /// Types the command that the status suggests, and returns the list.
 fn list(cluster: &Cluster, asked: usize) -> Value {
-    let line = cluster.wait_for("the advice", SOON_S, |cluster| {
+    let line = cluster.wait_for("the advice", |cluster| {
         let next = cluster.try_status_of(asked).ok()?.next;
         next.into_iter().find(|line| line.contains("packmaster ctl salvage"))
     });
@@ -117,7 +118,7 @@ fn running_nodes_and_their_proxy_go_on_with_the_last_sound_version() {
     accept(&cluster, &listed);
 
     proxy.followed(&cluster);
-    cluster.wait_for("the proxy to forget the lost version", SOON_S, |_| {
+    cluster.wait_for("the proxy to forget the lost version", |_| {
         let mut client = Client::connect(proxy.address).ok()?;
         client.sync().ok()?;
         let Loaded::Record(page) = client.load(1).ok()? else { return None };
@@ -131,7 +132,7 @@ fn running_nodes_and_their_proxy_go_on_with_the_last_sound_version() {
         assert!(kept.any(|file| fs::read(file.unwrap().path()).unwrap().starts_with(&damaged)));
     }
     cluster.kill(cluster.master());
-    cluster.wait_for("another master", SOON_S, |cluster| {
+    cluster.wait_for("another master", |cluster| {
         let master = cluster.index(&cluster.try_status().ok()?.master?);
         cluster.running().contains(&master).then_some(())
     });
@@ -147,11 +148,11 @@ fn long_run_restarted_nodes_come_back_and_one_that_was_away_is_let_in() {
     (0..3).for_each(|i| cluster.kill(i));
     cluster.nodes.iter().for_each(|node| drop(damage(&node.file(), "ONLY")));
     cluster.launch(0);
-    cluster.wait_for("an answer", SOON_S, |cluster| cluster.try_status().ok());
+    cluster.wait_for("an answer", |cluster| cluster.try_status().ok());
     let alone = cluster.ctl(&["salvage"]);
     assert!(alone.code == Some(1) && alone.stderr.contains("start n2 and n3"), "{alone:?}");
     cluster.launch(1);
-    cluster.wait_for("an answer", SOON_S, |cluster| cluster.try_status_of(1).ok());
+    cluster.wait_for("an answer", |cluster| cluster.try_status_of(1).ok());
 
     let listed = list(&cluster, 0);
     assert_eq!(listed["objects"][0]["fate"], "emptied", "{listed:#}");
@@ -160,9 +161,7 @@ fn long_run_restarted_nodes_come_back_and_one_that_was_away_is_let_in() {
     let replace = cluster.advice(0, "member replace n3");
     assert!(done.stdout.contains(&replace), "{done:?}");
     cluster.type_line(&replace).done();
-    cluster.wait_for("all nodes", SOON_S, |cluster| {
-        cluster.try_status().ok()?.is_healthy().then_some(())
-    });
+    cluster.wait_for("all nodes", |cluster| cluster.try_status().ok()?.is_healthy().then_some(()));
     check_works(&cluster, &[0, 1, 2], "AFTER NEWEST empty");
     cluster.finish();
 }
@@ -178,7 +177,7 @@ fn long_run_the_only_voter_beside_a_witness_gets_a_second_copy_again() {
     cluster.launch(0);
     cluster.launch(1);
     for i in [0, 1] {
-        cluster.wait_for("an answer", SOON_S, |cluster| cluster.try_status_of(i).ok());
+        cluster.wait_for("an answer", |cluster| cluster.try_status_of(i).ok());
     }
     assert_eq!(cluster.ctl(&["salvage", "--dry-run"]).done().json()["outcome"], "listed");
     let done = cluster.ctl(&["salvage"]).done().json();
@@ -200,7 +199,7 @@ fn a_single_node_is_salvaged_while_it_runs_and_when_it_does_not_start() {
     cluster.terminate(0);
     damage(&cluster.nodes[0].file(), "ONLY");
     cluster.launch(0);
-    assert!(!cluster.wait_ended(0, SOON_S).success());
+    assert!(!cluster.wait_ended(0).success());
     let log = cluster.nodes[0].log_text();
     let command = format!("packmaster ctl salvage {}", cluster.nodes[0].data.display());
     assert!(log.contains(&command), "{log}");
@@ -233,7 +232,7 @@ fn long_run_a_base_that_is_damaged_everywhere_loses_one_object_after_a_restart()
     }
     (0..3).for_each(|i| cluster.launch(i));
     for i in 0..3 {
-        cluster.wait_for("an answer", SOON_S, |cluster| cluster.try_status_of(i).ok());
+        cluster.wait_for("an answer", |cluster| cluster.try_status_of(i).ok());
     }
     let listed = list(&cluster, 0);
     assert_eq!(listed["accept_loss"], "1", "{listed:#}");

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use cluster_tests::client::{Client, Loaded, record};
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::damage::flip;
+use cluster_tests::wait::LONG_LIMIT;
 use packmaster::shelf::testing::plain_file;
 
 const BY_INDEX: &str = "opened by its saved index";
@@ -14,8 +15,6 @@ const NOT_USED: &str = "the saved index is not used";
 /// So many objects of this size make a file that gets an index.
 const OBJECTS: u64 = 65;
 const SIZE: usize = 1 << 20;
-/// Jobs have the lowest priority, and take long beside other tests.
-const JOB_SECONDS: u64 = 300;
 
 fn index(cluster: &Cluster, i: usize) -> PathBuf {
     cluster.nodes[i].data.join("index")
@@ -81,7 +80,7 @@ fn a_killed_node_reads_little_and_repairs_what_was_damaged_meanwhile() {
     assert!(client.load(40).ok().is_none_or(|loaded| loaded == stored), "damage was served");
     cluster.wait_logged(slave, "a block of the data file is damaged", 1);
     cluster.ctl(&["config", "set", "scrub.rate", "1073741824"]).done();
-    cluster.wait_for("the repair, and the scrub", JOB_SECONDS, |cluster| {
+    cluster.wait_for_within("the repair, and the scrub", LONG_LIMIT, |cluster| {
         let node = cluster.try_status().ok()?.nodes.swap_remove(slave);
         (node.rot.repaired_blocks == 1 && is_verified(cluster, slave)).then_some(())
     });
@@ -108,7 +107,7 @@ fn a_damaged_or_stale_index_is_replaced() {
         assert_loads(&cluster, 0, 1);
     }
     let is_saved = |cluster: &Cluster| index(cluster, 0).exists().then_some(());
-    cluster.wait_for("a new index", JOB_SECONDS, is_saved);
+    cluster.wait_for_within("a new index", LONG_LIMIT, is_saved);
     cluster.kill(0);
     cluster.launch(0);
     cluster.wait_logged(0, BY_INDEX, 2);
@@ -128,7 +127,7 @@ fn an_index_that_is_emptied_under_a_node_only_delays_loads() {
     // The load waits for the job, perhaps longer than this client does.
     assert!(client.load(OBJECTS - 1).ok().is_none_or(|loaded| loaded == stored), "a wrong answer");
     cluster.wait_logged(0, "the saved index cannot be read", 1);
-    cluster.wait_for("a new index", JOB_SECONDS, |cluster| {
+    cluster.wait_for_within("a new index", LONG_LIMIT, |cluster| {
         (fs::metadata(index(cluster, 0)).ok()?.len() > 0).then_some(())
     });
     assert_loads(&cluster, 0, 1);

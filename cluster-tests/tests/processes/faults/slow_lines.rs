@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use cluster_tests::child::{Limited, Running};
 use cluster_tests::client::{Busy, Client, Committed, Loaded, record};
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::fixture::print;
@@ -47,7 +48,7 @@ fn size_of(cluster: &Cluster, node: usize, oid: u64) -> u64 {
 }
 
 fn epoch(cluster: &Cluster) -> u64 {
-    cluster.wait_for("a status", 30, |cluster| cluster.try_status().ok()).epoch
+    cluster.wait_for("a status", |cluster| cluster.try_status().ok()).epoch
 }
 
 /// Kills the master when only its own disk has a large transaction, and restarts it at once.
@@ -60,7 +61,7 @@ fn killed_with_much_to_send(mib: u64, bytes_per_s: u64, others_up: bool) {
     let before = epoch(&cluster);
     let committing = store(cluster.nodes[master].durus, oid, mib * MIB);
     let file = cluster.nodes[master].file();
-    cluster.wait_for("the large transaction on the master's disk", 30, |_| {
+    cluster.wait_for("the large transaction on the master's disk", |_| {
         let len = fs::metadata(&file).expect("the length of the master's file").len();
         (len > mib * MIB).then_some(())
     });
@@ -71,7 +72,7 @@ fn killed_with_much_to_send(mib: u64, bytes_per_s: u64, others_up: bool) {
     cluster.kill(master);
     let killed = Instant::now();
     cluster.launch(master);
-    cluster.wait_for("an open master", 60, |cluster| {
+    cluster.wait_for("an open master", |cluster| {
         let status = cluster.try_status().ok()?;
         status.master.filter(|_| status.epoch > before)
     });
@@ -148,18 +149,18 @@ fn long_run_a_promote_updates_its_target_before_commits_wait() {
     let said = cluster.dir().join("said");
     let mut promote = cluster.shell(&line);
     let mut promote =
-        promote.stderr(fs::File::create(&said).expect("create a file")).spawn().expect("run ctl");
+        Running::start(promote.stderr(fs::File::create(&said).expect("create a file")));
     let said = || fs::read_to_string(&said).expect("read what ctl has said");
-    cluster.wait_for("the promote to wait for its target", 30, |_| said().find("catches up first"));
+    cluster.wait_for("the promote to wait for its target", |_| said().find("catches up first"));
 
     // The target cannot catch up before its line is fast again.
     let wanted = commits.load(Ordering::Relaxed) + 100;
-    cluster.wait_for("commits while the target catches up", 60, |_| {
+    cluster.wait_for("commits while the target catches up", |_| {
         (commits.load(Ordering::Relaxed) >= wanted).then_some(())
     });
     assert_eq!(cluster.master(), master, "commits waited while the target caught up");
     cluster.lines().rate(master, target, Some(10_000_000));
-    assert!(promote.wait().expect("wait for ctl").success(), "{}", said());
+    assert!(promote.status_in_time().expect("wait for ctl").success(), "{}", said());
     busy.finish();
     assert_eq!(cluster.master(), target);
     cluster.finish();

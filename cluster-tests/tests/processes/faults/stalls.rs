@@ -6,6 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use cluster_tests::binary::packmaster;
+use cluster_tests::child::Limited;
 use cluster_tests::cluster::{Builder, Cluster, command_on};
 use cluster_tests::fixture::print;
 use cluster_tests::net::Net;
@@ -13,7 +14,6 @@ use cluster_tests::proxy::Proxy;
 
 use crate::support::stock_client::StockClient;
 
-const SOON_S: u64 = 60;
 /// A change that does not fit into one packet, however it is compressed.
 const STORE_LARGE: &str = "import os; root['large'] = Dict(n=os.urandom(3000))";
 
@@ -38,7 +38,7 @@ fn long_run_a_master_whose_link_drops_large_packets_is_replaced() {
     client.commit(STORE_LARGE);
 
     // The new master takes commits before Raft has recorded that it does. Until then the status names no master.
-    let status = cluster.wait_for("the status to name the stall", SOON_S, |cluster| {
+    let status = cluster.wait_for("the status to name the stall", |cluster| {
         cluster
             .try_status_of(other)
             .ok()
@@ -51,11 +51,11 @@ fn long_run_a_master_whose_link_drops_large_packets_is_replaced() {
     let own = &cluster.nodes[other].name;
     assert!(advice.starts_with(&format!("packmaster ctl log {own}")), "{advice}");
     assert!(cluster.ctl_on(other, &["log", own]).done().stdout.contains("Check the MTU"));
-    cluster.wait_for("the old master not to be ready", SOON_S, |cluster| {
+    cluster.wait_for("the old master not to be ready", |cluster| {
         // The answer is too long for the broken link, so the question must come from the node's own host.
         let mut probe = command_on(&cluster.host(old), &packmaster());
         probe.args(["ctl", "--node", &cluster.nodes[old].peer.to_string(), "probe", "ready"]);
-        let output = probe.output().unwrap();
+        let output = probe.output_in_time().unwrap();
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         text.contains("cut off from the master").then_some(())
     });
@@ -78,7 +78,7 @@ fn long_run_a_proxy_whose_link_drops_large_packets_is_not_ready() {
     cluster.net().drop_large_frames(outside);
     let commit = thread::spawn(move || client.commit(STORE_LARGE));
     // Each new connection works until the commit is sent on it.
-    cluster.wait_for("a proxy that reaches a node, and is not ready", SOON_S, |_| {
+    cluster.wait_for("a proxy that reaches a node, and is not ready", |_| {
         let status = proxy.status();
         let nodes = status["nodes"].as_array()?;
         let reaches = nodes.iter().any(|node| node["followed"] == true && node["state"] == "ready");
@@ -87,8 +87,8 @@ fn long_run_a_proxy_whose_link_drops_large_packets_is_not_ready() {
     // A status does not pass the link either, so it is read on a node's host.
     let mut ask = command_on(&cluster.host(0), &packmaster());
     ask.args(["ctl", "--node", &cluster.nodes[0].peer.to_string(), "status", "--output", "json"]);
-    cluster.wait_for("the status to name the proxy", SOON_S, |_| {
-        let status = ask.output().expect("run ctl").stdout;
+    cluster.wait_for("the status to name the proxy", |_| {
+        let status = ask.output_in_time().expect("run ctl").stdout;
         String::from_utf8_lossy(&status).contains("cannot serve: it gets no data").then_some(())
     });
     cluster.net().heal();
@@ -107,7 +107,7 @@ fn long_run_an_interrupted_pack_is_patient_and_says_when_that_does_not_help() {
     cluster.ctl(&["config", "set", "pack.rate", "10KB"]).done();
     cluster.ctl(&["pack"]).done();
     let wait_for_pack = |cluster: &Cluster| {
-        cluster.wait_for("the pack", SOON_S, |cluster| {
+        cluster.wait_for("the pack", |cluster| {
             cluster.try_status().ok().filter(|status| status.is_healthy() && status.pack.is_some())
         })
     };
@@ -115,7 +115,7 @@ fn long_run_an_interrupted_pack_is_patient_and_says_when_that_does_not_help() {
     for _ in 0..4 {
         let master = cluster.index(&wait_for_pack(&cluster).master.unwrap());
         cluster.kill(master);
-        cluster.wait_for("another master", SOON_S, |cluster| {
+        cluster.wait_for("another master", |cluster| {
             cluster.try_status().ok()?.master.filter(|name| cluster.index(name) != master)
         });
         cluster.launch(master);

@@ -11,10 +11,9 @@ use std::time::{Duration, Instant};
 use cluster_tests::client::Client;
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::fixture::{Fixture, Place, print};
+use cluster_tests::wait;
 
 use crate::packs::pack::wait_linked;
-
-const HEALTHY_WITHIN: u64 = 60;
 
 /// What the test does to the directory of a running node.
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -120,7 +119,7 @@ fn begin(name: &str, seed: u64) -> Fixture {
     // Pack first, so that the base is not empty. All nodes must have the new generation: the test may remove the older
     // file, which nodes do not restore.
     fixture.cluster.ctl(&["pack", "--wait"]).done();
-    fixture.cluster.wait_for("the packed file on every node", HEALTHY_WITHIN, |cluster| {
+    fixture.cluster.wait_for("the packed file on every node", |cluster| {
         let status = cluster.try_status().ok()?;
         let packed = status.nodes.iter().all(|node| node.generation == 2);
         (status.is_healthy() && packed).then_some(())
@@ -146,24 +145,18 @@ fn vanish(fixture: &mut Fixture, nodes: &[usize], what: Do) -> Duration {
             let is_data = fs::metadata(data.join("current.durus")).is_ok_and(|it| it.len() > 100);
             leads && is_data && paths.iter().all(|path| path.exists())
         };
-        while !is_back() {
-            assert!(
-                began.elapsed().as_secs() < HEALTHY_WITHIN,
-                "{what:?}: {paths:?} are not restored"
-            );
-            std::thread::sleep(Duration::from_millis(5));
-        }
+        wait::until_ok_every(Duration::from_millis(5), "the files to be restored", || {
+            if is_back() { Ok(()) } else { Err(format!("{what:?} of {paths:?}")) }
+        });
     }
     let took = began.elapsed();
     nodes.iter().for_each(|&i| put_old_back(&fixture.cluster.nodes[i].data));
     fixture.wait_for_commits("commits with restored files", 10);
     // The node writes its note of the synced position every second anyway.
     for (&i, from) in nodes.iter().zip(logged).filter(|_| what != RemoveSynced) {
-        fixture.cluster.wait_for(
-            &format!("n{} to log {what:?}", i + 1),
-            HEALTHY_WITHIN,
-            |cluster| cluster.nodes[i].log_text().split_off(from).find("it is put back"),
-        );
+        fixture.cluster.wait_for(&format!("n{} to log {what:?}", i + 1), |cluster| {
+            cluster.nodes[i].log_text().split_off(from).find("it is put back")
+        });
     }
     took
 }
@@ -176,7 +169,7 @@ fn kill_and_launch(fixture: &mut Fixture, nodes: &[usize]) {
     let logged: Vec<usize> =
         nodes.iter().map(|&i| fixture.cluster.nodes[i].log_text().len()).collect();
     nodes.iter().for_each(|&i| fixture.cluster.launch(i));
-    fixture.cluster.wait_for("healthy again", HEALTHY_WITHIN, |cluster| {
+    fixture.cluster.wait_for("healthy again", |cluster| {
         let status = cluster.try_status_of(nodes[0]).ok()?;
         status.is_healthy().then_some(())
     });
@@ -261,7 +254,7 @@ fn a_truncated_file_is_repaired_although_nothing_reads_it() {
     client.new_oids(1).unwrap();
     let mut commit = || client.store(0, &[7; 20_000]);
     let wait_until_equal = || {
-        cluster.wait_for("equal files", HEALTHY_WITHIN, |cluster| {
+        cluster.wait_for("equal files", |cluster| {
             let [first, second, third] =
                 [0, 1, 2].map(|node| fs::read(cluster.nodes[node].file()).unwrap());
             (first == second && second == third && cluster.try_status().ok()?.is_healthy())

@@ -14,7 +14,7 @@ fn one_node_forms_the_cluster_and_the_others_join_in_any_order() {
     let mut cluster = Builder::default().join().tls().prepare();
     for i in [1, 2] {
         cluster.launch(i);
-        cluster.wait_for("the node to wait", 20, |cluster| {
+        cluster.wait_for("the node to wait", |cluster| {
             cluster.nodes[i].log_text().find("cluster init")
         });
     }
@@ -44,9 +44,8 @@ fn one_node_forms_the_cluster_and_the_others_join_in_any_order() {
     assert!(init(&cluster, 0).stderr.contains("exists already"));
     [1, 2].into_iter().for_each(|i| cluster.kill(i));
     cluster.launch(0);
-    cluster.wait_for("the node to wait", 20, |cluster| {
-        cluster.nodes[0].log_text().find("cluster init")
-    });
+    cluster
+        .wait_for("the node to wait", |cluster| cluster.nodes[0].log_text().find("cluster init"));
     [1, 2].into_iter().for_each(|i| cluster.launch(i));
     cluster.master();
     commit(&cluster, 1, b"second");
@@ -59,7 +58,7 @@ fn one_node_forms_the_cluster_and_the_others_join_in_any_order() {
     cluster.ctl(&["member", "set", "n2", "--name", "db2", "--wait"]).done();
     cluster.nodes[1].name = "db2".into();
     cluster.terminate(1);
-    cluster.wait_for("n1 to miss the node", 20, |cluster| {
+    cluster.wait_for("n1 to miss the node", |cluster| {
         cluster.try_status_of(0).ok().filter(|status| !status.is_healthy())
     });
     put_aside(&cluster, 1, "renamed");
@@ -91,7 +90,7 @@ fn a_node_that_waits_for_its_cluster_ends_with_its_standard_input() {
     let mut command = Command::new("sh");
     command.args(["-c", r#"exec "$0" "$@" --exit-with-stdin"#]).arg(packmaster());
     cluster.launch_by(0, command);
-    assert_eq!(cluster.wait_ended(0, 20).code(), Some(1), "{}", cluster.nodes[0].log_text());
+    assert_eq!(cluster.wait_ended(0).code(), Some(1), "{}", cluster.nodes[0].log_text());
 }
 
 /// (Regression: both sides went on acknowledging commits.)
@@ -110,13 +109,13 @@ fn a_copy_from_before_the_cluster_grew_stops_when_a_member_reaches_it() {
     cluster.launch(0);
     cluster.wait_healthy();
     [1, 2].into_iter().for_each(|i| cluster.launch(i));
-    cluster.wait_for("the copy to stop", 20, |cluster| {
+    cluster.wait_for("the copy to stop", |cluster| {
         cluster.try_status_of(0).ok()?.node("n1").state.find("quarantined")
     });
     cluster.wait_logged(0, "start the node with an empty one", 1);
     cluster.type_line(&cluster.advice(1, "cannot recover by itself")).done();
     commit(&cluster, 1, b"without the copy");
-    let own_advice = cluster.wait_for("the same advice from the copy", 20, |cluster| {
+    let own_advice = cluster.wait_for("the same advice from the copy", |cluster| {
         let advice = cluster.try_status_of(0).ok()?.next.join("\n");
         advice.contains("cannot recover by itself").then_some(advice)
     });
@@ -124,7 +123,7 @@ fn a_copy_from_before_the_cluster_grew_stops_when_a_member_reaches_it() {
     cluster.kill(0);
     assert!(!cluster.nodes[0].log_text().contains("starts again with an empty Raft log"));
     put_aside(&cluster, 0, "copy");
-    cluster.wait_for("a master", 20, |cluster| cluster.try_status().ok()?.master);
+    cluster.wait_for("a master", |cluster| cluster.try_status().ok()?.master);
     cluster.launch(0);
     cluster.type_line(&cluster.advice(1, "member replace n1")).done();
     wait_members(&cluster, &["n1", "n2", "n3"]);
@@ -151,7 +150,7 @@ fn a_renamed_member_keeps_its_old_certificate_until_it_starts_with_the_new_name(
         wait_members(&cluster, &["n1", "n2", "db3"]);
         commit(&cluster, 2, b"renamed");
     }
-    cluster.wait_for("the old name to be free", 20, |cluster| {
+    cluster.wait_for("the old name to be free", |cluster| {
         cluster
             .ctl(&["member", "set", "n2", "--name", "n3", "--dry-run"])
             .code
@@ -160,7 +159,7 @@ fn a_renamed_member_keeps_its_old_certificate_until_it_starts_with_the_new_name(
     cluster.terminate(2);
     fs::write(&config, old).unwrap();
     cluster.launch(2);
-    cluster.wait_for("the old certificate to be refused", 20, |cluster| {
+    cluster.wait_for("the old certificate to be refused", |cluster| {
         cluster.nodes[0].log_text().find("not of node db3")
     });
     cluster.kill(2);

@@ -9,7 +9,7 @@ fn with_learner() -> Cluster {
     let mut cluster = Builder::default().spares(1).start();
     commit(&cluster, 0, b"before");
     cluster.launch(LEARNER);
-    cluster.ctl(&["member", "add", "n4", "--role", "learner", "--wait", "--timeout", "60s"]).done();
+    cluster.ctl(&["member", "add", "n4", "--role", "learner", "--wait"]).done();
     cluster
 }
 
@@ -19,7 +19,7 @@ fn replace_disk(cluster: &mut Cluster, i: usize) -> PathBuf {
     cluster.wait_missed(i);
     let old = put_aside(cluster, i, &format!("old-{name}"));
     cluster.launch(i);
-    cluster.ctl_on(2, &["member", "replace", &name, "--wait", "--timeout", "60s"]).done();
+    cluster.ctl_on(2, &["member", "replace", &name, "--wait"]).done();
     old
 }
 
@@ -33,7 +33,7 @@ fn a_learner_that_knows_replaced_disks_accuses_nobody_and_catches_up() {
     cluster.kill(2);
     commit(&cluster, 0, b"meanwhile");
     cluster.launch(LEARNER);
-    cluster.wait_for("the learner to be in step", BACK_WITHIN_S, |cluster| {
+    cluster.wait_for("the learner to be in step", |cluster| {
         cluster.try_status_of(0).ok().filter(|status| status.node("n4").in_step)
     });
     assert_eq!(root(&cluster, LEARNER), root(&cluster, 0));
@@ -75,13 +75,13 @@ fn long_run_a_learner_is_believed_by_a_majority_that_was_rolled_back() {
     }
     cluster.master();
     for seconds in 1..=60 {
-        cluster.wait_for("a decision", 20, |cluster| {
+        cluster.wait_for("a decision", |cluster| {
             let set = cluster.ctl(&["config", "set", "keep.age", &format!("{seconds}s")]);
             set.code.filter(|code| *code == 0)
         });
     }
     cluster.launch(LEARNER);
-    cluster.wait_for("the accusation to be believed", 20, |cluster| {
+    cluster.wait_for("the accusation to be believed", |cluster| {
         cluster.nodes[0].log_text().find(ACCUSED)
     });
     (0..4).for_each(|i| cluster.kill(i));

@@ -19,7 +19,7 @@ pub fn under_load(name: &str, builder: Builder, data_nodes: usize, packs: bool) 
 /// again. Returns how many were needed.
 pub fn follow_advice(cluster: &Cluster, asked: usize) -> usize {
     let mut typed = 0;
-    cluster.wait_for("a whole cluster", BACK_WITHIN_S, |cluster| {
+    cluster.wait_for("a whole cluster", |cluster| {
         let status = cluster.try_status_of(asked).ok()?;
         let line = status.next.iter().find(|line| line.contains("ctl member replace"));
         if let Some(line) = line.filter(|_| status.master.is_some()) {
@@ -32,7 +32,7 @@ pub fn follow_advice(cluster: &Cluster, asked: usize) -> usize {
 
 /// Follows the advice of a running survivor through a rescue, and starts the other nodes.
 pub fn rescue(cluster: &mut Cluster, survivor: usize) {
-    let apply = cluster.wait_for("the command for a rescue", 20, |cluster| {
+    let apply = cluster.wait_for("the command for a rescue", |cluster| {
         let shown = cluster.type_line(&cluster.advice(survivor, "rescue show")).done().stdout;
         Some(shown.split_once("next: ")?.1.trim().to_owned())
     });
@@ -105,7 +105,7 @@ fn the_host_is_lost() {
     put_aside(&cluster, 2, "lost");
     cluster.move_ports(2, &[2]);
     cluster.launch(2);
-    cluster.wait_for("the others to miss it", 20, |cluster| {
+    cluster.wait_for("the others to miss it", |cluster| {
         (0..2)
             .all(|i| cluster.try_status_of(i).is_ok_and(|it| it.nodes[2].state.contains("down")))
             .then_some(())
@@ -135,7 +135,7 @@ fn long_run_the_identity_is_lost() {
     master_comes_back("lost identity", 1, |Fixture { cluster, .. }, i| {
         lose(cluster, i, &IDENTITY);
         cluster.launch(i);
-        assert!(!cluster.wait_ended(i, 20).success());
+        assert!(!cluster.wait_ended(i).success());
         assert!(cluster.nodes[i].log_text().contains("move the directory away"));
         put_aside(cluster, i, "away");
     });
@@ -166,7 +166,7 @@ fn long_run_the_disk_is_from_another_cluster_with_the_same_name_and_the_same_dat
         put_back(cluster, i, &twin.nodes[i].data);
         drop(twin);
         cluster.launch(i);
-        cluster.wait_for("the status to name it", 20, |cluster| {
+        cluster.wait_for("the status to name it", |cluster| {
             let summary = cluster.try_status_of((i + 1) % 3).ok()?.summary;
             summary.find("another cluster of the same name")
         });
@@ -208,7 +208,7 @@ fn long_run_most_files_are_damaged_and_nothing_is_missing() {
 fn is_rescued(name: &str, harm: impl FnOnce(&Cluster, [usize; 2])) {
     let (mut fixture, survivor) = all_restart(name, harm);
     for i in 0..3 {
-        fixture.cluster.wait_for("the node to answer", 20, |cluster| cluster.try_status_of(i).ok());
+        fixture.cluster.wait_for("the node to answer", |cluster| cluster.try_status_of(i).ok());
     }
     rescue(&mut fixture.cluster, survivor);
     fixture.finish();

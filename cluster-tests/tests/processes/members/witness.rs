@@ -4,7 +4,7 @@ use super::ways_back::{follow_advice, rescue, under_load};
 use super::*;
 
 fn wait_alone(cluster: &Cluster, alone: usize) {
-    cluster.wait_for("one node to continue alone", 20, |cluster| {
+    cluster.wait_for("one node to continue alone", |cluster| {
         let status = cluster.try_status_of(alone).ok()?;
         let is_master = status.master.as_ref() == Some(&cluster.nodes[alone].name);
         (is_master && status.summary.contains("no second copy") && status.survives_failures == 0)
@@ -39,7 +39,7 @@ fn any_one_node_can_be_lost_while_clients_commit_and_pack() {
         if lost.starts_with("disk") {
             fixture.cluster.type_line(&fixture.cluster.advice(2, "member replace")).done();
         }
-        fixture.cluster.wait_for("two copies", 30, |cluster| {
+        fixture.cluster.wait_for("two copies", |cluster| {
             cluster.try_status_of(2).ok().filter(|status| status.survives_failures == 1)
         });
         fixture.healed(i);
@@ -69,7 +69,7 @@ fn a_dropped_voter_is_not_elected_unless_the_loss_is_accepted() {
     assert_eq!(shown.done().json()["loss"]["accept_loss"], "unknown");
 
     [slave, 2].into_iter().for_each(|i| cluster.launch(i));
-    let status = cluster.wait_for("the slave to learn that it was dropped", 20, |cluster| {
+    let status = cluster.wait_for("the slave to learn that it was dropped", |cluster| {
         let status = cluster.try_status_of(slave).ok()?;
         (status.raft_leader.is_some() && status.summary.contains("no second copy"))
             .then_some(status)
@@ -99,14 +99,14 @@ fn the_witness_remembers_what_a_rolled_back_disk_has_forgotten() {
     cluster.wait_level();
     commit(&cluster, master, b"acknowledged");
     let seq = cluster.status_of(master).nodes[master].seq;
-    cluster.wait_for("the witness to hear of the commit", 20, |cluster| {
+    cluster.wait_for("the witness to hear of the commit", |cluster| {
         cluster.try_status_of(2).ok().filter(|it| it.nodes[master].committed_seq >= seq)
     });
     [master, slave].into_iter().for_each(|i| cluster.stop(i));
     [master, slave].into_iter().for_each(|i| cluster.kill(i));
     put_back(&cluster, slave, &older);
     cluster.launch(slave);
-    cluster.wait_for("the slave to notice", 20, |cluster| {
+    cluster.wait_for("the slave to notice", |cluster| {
         cluster.try_status_of(slave).ok()?.nodes[slave].state.find("quarantined")
     });
     cluster.launch(master);
@@ -170,7 +170,7 @@ fn no_loss_is_accepted_while_a_learner_has_more_or_the_master_may_run() {
     cluster.launch(slave);
     let is_refused = |cluster: &Cluster, why: &str, flags: &[&str]| {
         let verb = [&["promote", &cluster.nodes[slave].name, "--accept-loss"], flags].concat();
-        cluster.wait_for(why, 20, |cluster| {
+        cluster.wait_for(why, |cluster| {
             let answer = cluster.ctl_on(2, &verb);
             assert_ne!(answer.code, Some(0), "{answer:?}");
             answer.stderr.find(why)

@@ -3,20 +3,18 @@
 
 use std::fs;
 
+use cluster_tests::child::Running;
 use cluster_tests::client::{Client, Loaded, record};
 use cluster_tests::cluster::{Builder, Cluster};
 use packmaster::admin::advice::{Advice, NodeLocation};
 
-use crate::copies::replicate::Follower;
-
-const SOON_S: u64 = 20;
 /// A rate that makes a pack last until the test lifts it, and the size of an object that the pack must copy.
 const SLOW_PACK: &str = "4KiB";
 const LARGE: usize = 1 << 20;
 
 /// Waits until the status of node `asked` suggests a command that contains `says`, and returns that line.
 pub fn line(cluster: &Cluster, asked: usize, says: &str) -> String {
-    cluster.wait_for(says, SOON_S, |cluster| {
+    cluster.wait_for(says, |cluster| {
         let status = cluster.try_status_of(asked).ok()?;
         status.next.into_iter().find(|line| line.contains(says))
     })
@@ -140,10 +138,10 @@ fn advice_shows_packs_and_kept_files() {
     let said = || fs::read_to_string(&shown).unwrap();
     let mut following = cluster.shell(&format!("exec {follow}"));
     following.stdout(fs::File::create(&shown).unwrap());
-    let _following = Follower(following.spawn().unwrap());
-    cluster.wait_for("the command to follow the pack", SOON_S, |_| said().find("\npack "));
+    let _following = Running::start(&mut following);
+    cluster.wait_for("the command to follow the pack", |_| said().find("\npack "));
     cluster.ctl(&["config", "set", "pack.rate", "default"]).done();
-    cluster.wait_for("the command to show its end", SOON_S, |_| said().find(" · generation 2 · "));
+    cluster.wait_for("the command to show its end", |_| said().find(" · generation 2 · "));
     assert_eq!(cluster.wait_healthy().generation.map(|it| it.number), Some(2));
 
     cluster.kill(slave);
@@ -193,14 +191,14 @@ fn advice_restores_lost_files() {
     let name = cluster.nodes[slave].name.clone();
     let stop = line(&cluster, master, &format!("{name} has lost votes or promises"));
     cluster.type_line(&stop).done();
-    cluster.wait_ended(slave, SOON_S);
+    cluster.wait_ended(slave);
     fs::remove_dir_all(&data[0]).unwrap();
     fs::rename(&kept, &data[0]).unwrap();
     let (_, start) =
         stop.split_once("and start it: ").expect("the line says how to start the node");
     cluster.launch_typed(slave, start);
 
-    cluster.wait_for("the node to count", 60, |cluster| {
+    cluster.wait_for("the node to count", |cluster| {
         cluster.try_status_of(slave).ok()?.is_healthy().then_some(())
     });
 
@@ -212,15 +210,14 @@ fn advice_restores_lost_files() {
     let watch = line(&cluster, master, "recovers automatically");
     let shown = cluster.dir().join("shown");
     let mut watching = cluster.shell(&format!("exec {watch}"));
-    let mut watching =
-        Follower(watching.stdout(fs::File::create(&shown).unwrap()).spawn().unwrap());
-    cluster.wait_for("the command to show the recovery", SOON_S, |_| {
-        assert_eq!(watching.0.try_wait().unwrap(), None, "{watch} has ended");
+    let mut watching = Running::start(watching.stdout(fs::File::create(&shown).unwrap()));
+    cluster.wait_for("the command to show the recovery", |_| {
+        assert_eq!(watching.try_wait().unwrap(), None, "{watch} has ended");
         fs::read_to_string(&shown).unwrap().find("recovering")
     });
     drop(watching);
     cluster.type_line(&line(&cluster, master, "ctl resume")).done();
-    cluster.wait_for("the node to count again", 90, |cluster| {
+    cluster.wait_for("the node to count again", |cluster| {
         cluster.try_status().ok()?.is_healthy().then_some(())
     });
     cluster.finish();

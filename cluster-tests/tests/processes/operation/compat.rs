@@ -5,6 +5,7 @@ use std::path::Path;
 use std::process::{Command, Output};
 
 use cluster_tests::binary::{PREVIOUS, RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, packmaster, release};
+use cluster_tests::child::Limited;
 use cluster_tests::client::Client;
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::fixture::print;
@@ -23,7 +24,7 @@ fn run(program: &Path, cluster: &Cluster, line: &str) -> Output {
         .args(line.split(' '))
         .current_dir(cluster.dir())
         .env("PACKMASTER_NODES", cluster.nodes[0].peer.to_string());
-    command.output().unwrap()
+    command.output_in_time().unwrap()
 }
 
 #[track_caller]
@@ -151,8 +152,10 @@ for name, it in [*vars(packmaster).items(), *vars(packmaster.testing).items()]:
             if member[:1] != '_' and (inspect.isfunction(value) or inspect.isfunction(value.__init__)):
                 for parameter in ['', *inspect.signature(value).parameters]: print(name, member, parameter)";
     let names = |checkout: &Path| {
-        let listed =
-            Command::new(stock::python()).args(["-c", NAMES]).current_dir(checkout).output();
+        let listed = Command::new(stock::python())
+            .args(["-c", NAMES])
+            .current_dir(checkout)
+            .output_in_time();
         let listed = String::from_utf8(listed.unwrap().stdout).unwrap();
         BTreeSet::from_iter(listed.lines().map(str::to_owned))
     };

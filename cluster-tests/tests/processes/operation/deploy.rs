@@ -37,7 +37,7 @@ fn sighup_after_log_rotation_opens_a_new_file() {
     }
     fs::rename(&log, &old).expect("rename the log");
     kill_process(pid, Signal::HUP).expect("send SIGHUP");
-    cluster.wait_for("a new log file", 10, |_| log.exists().then_some(()));
+    cluster.wait_for("a new log file", |_| log.exists().then_some(()));
     let of_before = fs::read_to_string(&old).expect("read the old log");
     assert!(of_before.contains("node is up"), "{of_before}");
     assert_eq!(cluster.wait_healthy().epoch, epoch, "the process has restarted");

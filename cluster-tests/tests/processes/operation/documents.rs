@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use cluster_tests::child::Limited;
 use cluster_tests::stock::workspace;
 
 const INSTALLED: &str = "/usr/share/doc/packmaster/";
@@ -105,7 +106,8 @@ fn documents_that_code_and_configuration_name_exist() {
 fn links_lead_somewhere_in_the_package() {
     let installed = tempfile::tempdir().expect("create a directory");
     let mut build = Command::new(workspace().join("deploy/debian/build"));
-    let built = build.arg("--documents").arg(installed.path()).output().expect("run the script");
+    let built =
+        build.arg("--documents").arg(installed.path()).output_in_time().expect("run the script");
     assert!(built.status.success(), "{built:?}");
     assert_links(&texts(installed.path()));
     for (path, text) in texts(&workspace().join("deploy")) {

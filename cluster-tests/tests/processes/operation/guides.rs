@@ -6,14 +6,14 @@
 
 use std::fs::{self, File};
 use std::path::PathBuf;
-use std::process::{Child, ChildStdin, Command, Stdio};
-use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::process::{ChildStdin, Command, Stdio};
 
 use cluster_tests::binary::packmaster;
+use cluster_tests::child::{Limited, Running};
 use cluster_tests::cluster::STEADY_SILENCE;
 use cluster_tests::status::Status;
 use cluster_tests::stock;
+use cluster_tests::wait;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
@@ -23,8 +23,6 @@ const README: &str = "README.md";
 const BY_HAND: &str = "deploy/guides/by-hand.md";
 const BACKUP: &str = "deploy/guides/backup.md";
 const TROUBLE: &str = "deploy/guides/trouble.md";
-/// Only a failing test waits that long.
-const PATIENCE: Duration = Duration::from_secs(120);
 /// The root directory of a host is the working directory of its processes.
 const ROOT: &str = "/proc/self/cwd";
 
@@ -71,26 +69,15 @@ pub fn block(document: &str, after: &str) -> String {
     Vec::from_iter(lines.map(|line| line.strip_prefix("    ").unwrap_or(line))).join("\n")
 }
 
-pub fn wait_for<T>(what: &str, mut attempt: impl FnMut() -> Result<T, String>) -> T {
-    let began = Instant::now();
-    loop {
-        match attempt() {
-            Ok(found) => return found,
-            Err(last) => assert!(began.elapsed() < PATIENCE, "waited in vain for {what}: {last}"),
-        }
-        sleep(Duration::from_millis(100));
-    }
-}
-
 /// A command that runs in a terminal of its own until it is stopped.
 struct Server {
-    child: Child,
+    child: Running,
     log: PathBuf,
 }
 
 impl Server {
     fn wait_for_line(&self, words: &str) -> String {
-        wait_for(words, || {
+        wait::until_ok(words, || {
             let text = fs::read_to_string(&self.log).expect("read the log");
             text.lines().find(|line| line.contains(words)).map(str::to_owned).ok_or(text)
         })
@@ -98,14 +85,7 @@ impl Server {
 
     fn stop(mut self) {
         kill_process(Pid::from_child(&self.child), Signal::TERM).expect("send SIGTERM");
-        self.child.wait().expect("wait for the server");
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        self.child.status_in_time().expect("wait for the server");
     }
 }
 
@@ -154,13 +134,14 @@ impl Machines {
             .replace("/usr/share/doc/packmaster/examples", &dir.to_string())
     }
 
-    /// Runs `program` with the arguments of a shell that types `lines` on `host`.
-    fn shell(&self, mut program: Command, host: &str, lines: &str) -> Command {
+    /// A shell that types `lines` on `host`.
+    fn shell(&self, host: &str, lines: &str) -> Command {
         let programs = [packmaster(), stock::python()];
         let [first, second] = programs.each_ref().map(|path| path.parent().expect("a directory"));
         let inherited = std::env::var("PATH").expect("a PATH");
         let script = self.adapted(&format!("{}\n{lines}", self.exports));
-        program
+        let mut shell = Command::new("bash");
+        shell
             .args(["-e", "-c", &format!("{FUNCTIONS}{script}")])
             .current_dir(self.dir.path().join(host))
             .env("PATH", format!("{}:{}:{inherited}", first.display(), second.display()))
@@ -168,18 +149,16 @@ impl Machines {
             .env("SILENCE_MS", STEADY_SILENCE.as_millis().to_string())
             .env("TMPDIR", self.dir.path())
             .stdin(Stdio::piped());
-        program
+        shell
     }
 
     /// The standard output if all lines succeed, and otherwise everything that they have printed.
     fn attempt(&mut self, lines: &str) -> Result<String, String> {
-        let mut limited = Command::new("timeout");
-        limited.args([&PATIENCE.as_secs().to_string(), "bash"]);
-        let mut shell = self.shell(limited, "reader", lines);
-        let mut child = shell.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("bash");
+        let mut shell = self.shell("reader", lines);
+        let mut child = Running::start(shell.stdout(Stdio::piped()).stderr(Stdio::piped()));
         let input = child.stdin.take();
         self.inputs.extend(input.filter(|_| lines.contains("systemctl")));
-        let done = child.wait_with_output().expect("wait for the shell");
+        let done = child.output_in_time().expect("wait for the shell");
         let [out, err] =
             [done.stdout, done.stderr].map(|text| String::from_utf8(text).expect("UTF-8"));
         if done.status.success() { Ok(out) } else { Err(format!("{}\n{out}{err}", done.status)) }
@@ -195,9 +174,9 @@ impl Machines {
         self.servers += 1;
         let log = self.dir.path().join(format!("server-{}.log", self.servers));
         let file = File::create(&log).expect("create a log");
-        let mut shell = self.shell(Command::new("bash"), host, &format!("{before}\nexec {last}"));
+        let mut shell = self.shell(host, &format!("{before}\nexec {last}"));
         shell.stdout(file.try_clone().expect("share the log")).stderr(file);
-        Server { child: shell.spawn().expect("start bash"), log }
+        Server { child: Running::start(&mut shell), log }
     }
 
     /// Lets a stock client add `key` to the root, as soon as the server accepts it. Returns all keys.
@@ -207,7 +186,7 @@ impl Machines {
              from durus.connection import Connection\n\
              connection = Connection(ClientStorage(address={address}))"
         );
-        wait_for(address, || self.attempt(&python(&connect)));
+        wait::until_ok(address, || self.attempt(&python(&connect)));
         let commit = format!(
             "{connect}\nroot = connection.get_root()\nroot['{key}'] = 1\nconnection.commit()\n\
              print(*sorted(root.keys()), end='')"
@@ -216,7 +195,7 @@ impl Machines {
     }
 
     fn wait_for_status(&mut self, what: &str, holds: impl Fn(&Status) -> bool) -> Status {
-        wait_for(what, || {
+        wait::until_ok(what, || {
             let json = self.attempt("packmaster ctl status --output json")?;
             let status = serde_json::from_str(&json).expect("a status");
             if holds(&status) { Ok(status) } else { Err(json) }
@@ -240,7 +219,7 @@ impl Machines {
         let exports = lines.lines().filter(|line| line.starts_with("export "));
         self.exports = Vec::from_iter(exports).join("\n");
         self.wait_for_three_nodes();
-        wait_for("the output to begin with Healthy", || {
+        wait::until_ok("the output to begin with Healthy", || {
             let shown = self.type_in(&lines);
             if shown.starts_with("Healthy") { Ok(()) } else { Err(shown) }
         });

@@ -10,7 +10,7 @@ use cluster_tests::ports::Ports;
 use serde_json::Value;
 
 fn in_history(cluster: &Cluster, text: &str) -> String {
-    cluster.wait_for(text, 20, |cluster| {
+    cluster.wait_for(text, |cluster| {
         Some(cluster.ctl(&["history"]).stdout).filter(|it| it.contains(text))
     })
 }
@@ -21,13 +21,13 @@ fn a_command_learns_of_events_while_another_one_hangs() {
     let script = format!("cat >> {}/$PACKMASTER_HOOK_SEEN_BY", dir.path().display());
     let on = "on=['role','promote','pack','member','verdict']";
     let mut cluster = Builder::default()
-        .set(&format!("hook.hangs={{{on}, command=['sleep','100'], timeout='1h'}}"))
+        .set(&format!("hook.hangs={{{on}, command=['sleep','600'], timeout='1h'}}"))
         .set(&format!("hook.writes={{{on}, command=['sh','-c','{script}']}}"))
         .start();
     let next = (cluster.master() + 1) % 3;
     let name = cluster.nodes[next].name.clone();
     let told = |cluster: &Cluster, event: &str, state: &str, node: Option<&str>| {
-        cluster.wait_for(&format!("{event} {state}"), 20, |_| {
+        cluster.wait_for(&format!("{event} {state}"), |_| {
             let text = fs::read_to_string(dir.path().join(&name)).ok()?;
             let mut events =
                 text.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
@@ -74,7 +74,7 @@ fn failures_are_retried_and_recorded() {
     let ports = Ports::reserve();
     let closed = format!("127.0.0.1:{}", ports.port(0));
     let pid = tempfile::NamedTempFile::new().unwrap();
-    let script = format!("sleep 100 & echo $! > {}; echo stuck >&2; wait", pid.path().display());
+    let script = format!("sleep 600 & echo $! > {}; echo stuck >&2; wait", pid.path().display());
     let cluster = Builder::default()
         .nodes(1)
         .set(&format!("hook.web={{on=['promote'], url='{url}'}}"))
@@ -91,12 +91,12 @@ fn failures_are_retried_and_recorded() {
     );
     in_history(&cluster, "slow for promote master: not finished after 2s");
     let history = in_history(&cluster, "closed for promote master: cannot post");
-    let log = cluster.wait_for("the command's output", 20, |it| {
+    let log = cluster.wait_for("the command's output", |it| {
         Some(it.nodes[0].log_text()).filter(|log| log.contains("stuck"))
     });
     assert!(!(history + &log).contains("s3cret"));
     let child = format!("/proc/{}/cmdline", fs::read_to_string(pid.path()).unwrap().trim());
-    cluster.wait_for("the command's child to be killed", 20, |_| {
+    cluster.wait_for("the command's child to be killed", |_| {
         fs::read(&child).unwrap_or_default().is_empty().then_some(())
     });
     cluster.finish();

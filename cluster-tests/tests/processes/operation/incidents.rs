@@ -24,7 +24,7 @@ fn screen(cluster: &Cluster) -> String {
 
 /// The advice of the first node that contains `says`, if there is one now.
 fn advice_now(cluster: &Cluster, says: &str) -> Option<String> {
-    let status = cluster.wait_for("a status", 20, |cluster| cluster.try_status_of(0).ok());
+    let status = cluster.wait_for("a status", |cluster| cluster.try_status_of(0).ok());
     status.next.into_iter().find(|line| line.contains(says))
 }
 
@@ -34,7 +34,7 @@ fn a_slow_disk_is_named() {
     let mut client = connect(&cluster, 0);
     for (ms, is_named) in [(200, true), (0, false)] {
         cluster.nodes[2].slow_disk().set_ms(ms);
-        cluster.wait_for("the advice to follow the disk", 60, |cluster| {
+        cluster.wait_for("the advice to follow the disk", |cluster| {
             store(&mut client, b"a write");
             (advice_now(cluster, "n3 has a slow disk").is_some() == is_named).then_some(())
         });
@@ -49,7 +49,7 @@ fn a_storm_of_conflicts_points_at_ctl_top() {
     let cluster = Cluster::start();
     let mut winner = connect(&cluster, 1);
     let mut losers = [(); 20].map(|()| connect(&cluster, 1));
-    let top = cluster.wait_for("the advice", 60, |cluster| {
+    let top = cluster.wait_for("the advice", |cluster| {
         store(&mut winner, b"mine");
         for loser in &mut losers {
             loser.load(0).unwrap();
@@ -92,7 +92,7 @@ fn the_same_damage_on_all_nodes_is_repaired_from_a_backup() {
             panic!("{line}")
         };
         cluster.type_line(stop).done();
-        cluster.wait_ended(node, 20);
+        cluster.wait_ended(node);
         cluster.type_line(&repair).done();
         cluster.launch_typed(node, start);
         cluster.wait_healthy();
@@ -137,7 +137,7 @@ fn a_rollback_that_heals_itself_is_a_warning() {
     cluster.kill(2);
     cluster.type_line(&format!("rm -r {data} && mv {data}.old {data}")).done();
     cluster.launch(2);
-    cluster.wait_for("the node to come back", 90, |cluster| {
+    cluster.wait_for("the node to come back", |cluster| {
         cluster.nodes[2].log_text().find("comes back by itself")?;
         cluster.try_status_of(2).ok()?.is_healthy().then_some(())
     });

@@ -6,15 +6,17 @@ use std::path::Path;
 use std::process::Command;
 
 use cluster_tests::binary::packmaster;
+use cluster_tests::child::Limited;
 use cluster_tests::cluster::Builder;
 
 use crate::operation::advice::has_commits;
 
 /// The words and the help of every command.
 pub fn help_pages(program: &Path, words: &[String]) -> Vec<(Vec<String>, String)> {
-    let help =
-        String::from_utf8(Command::new(program).args(words).arg("--help").output().unwrap().stdout)
-            .unwrap();
+    let help = String::from_utf8(
+        Command::new(program).args(words).arg("--help").output_in_time().unwrap().stdout,
+    )
+    .unwrap();
     let listed = help
         .lines()
         .skip_while(|line| *line != "Commands:")
@@ -89,13 +91,25 @@ fn directories_of_others_are_left_alone_and_errors_name_paths() {
     // Not even root can list a directory whose path is too long.
     let script = "mkdir -m 0 lost+found; for i in $(seq 45); do mkdir -p .snapshot/$(printf %0100d 0); mv .snapshot \
                   $(printf %0100d 0); mkdir .snapshot; mv $(printf %0100d 0) .snapshot/; done";
-    assert!(Command::new("sh").args(["-c", script]).current_dir(&data).status().unwrap().success());
+    assert!(
+        Command::new("sh")
+            .args(["-c", script])
+            .current_dir(&data)
+            .status_in_time()
+            .unwrap()
+            .success()
+    );
     cluster.launch(0);
     cluster.wait_healthy();
     cluster.ctl(&["pack", "--wait"]).done();
     assert!(data.join("lost+found").exists());
     assert!(
-        Command::new("rm").args(["-r", ".snapshot"]).current_dir(&data).status().unwrap().success()
+        Command::new("rm")
+            .args(["-r", ".snapshot"])
+            .current_dir(&data)
+            .status_in_time()
+            .unwrap()
+            .success()
     );
     fs::remove_dir(data.join("lost+found")).unwrap();
     let missing = data.join("missing.durus").display().to_string();
@@ -119,7 +133,7 @@ fn the_background_job_of_a_hook_outlives_it() {
         .start();
     cluster.wait_logged(0, "hook done", 1);
     fs::write(marks.path().join("go"), "").unwrap();
-    cluster.wait_for("the job to end", 20, |_| marks.path().join("done").exists().then_some(()));
+    cluster.wait_for("the job to end", |_| marks.path().join("done").exists().then_some(()));
     cluster.finish();
 }
 
@@ -134,7 +148,7 @@ fn control_characters_reach_no_terminal_and_no_log() {
         0,
         b"\x80\x02cshop\nPage\x1b[31m\xc2\x9b\nq\x00.\x80\x02X\x05\x00\x00\x00\x1b[31m.",
     );
-    cluster.wait_for("the hook's entry", 20, |cluster| {
+    cluster.wait_for("the hook's entry", |cluster| {
         cluster.ctl(&["history"]).stdout.find("done in attempt")
     });
     cluster.wait_logged(0, "hook done", 1);
@@ -165,7 +179,9 @@ fn control_characters_reach_no_terminal_and_no_log() {
 #[test]
 fn the_groups_of_the_help_list_every_command() {
     let dir = tempfile::tempdir().unwrap();
-    assert!(Command::new(packmaster()).arg("man").arg(dir.path()).status().unwrap().success());
+    assert!(
+        Command::new(packmaster()).arg("man").arg(dir.path()).status_in_time().unwrap().success()
+    );
     let names = fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().file_name());
     let in_manual = BTreeSet::from_iter(names.map(|name| name.into_string().unwrap()));
     let pages = help_pages(&packmaster(), &[]);

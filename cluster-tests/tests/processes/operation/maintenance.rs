@@ -1,15 +1,14 @@
 //! Planned work: drain, pause and scheduled promote.
 
 use std::io::{Read, Write};
-use std::net::TcpStream;
 
-use cluster_tests::client::Client;
+use cluster_tests::client::{Client, connect_tcp};
 use cluster_tests::clock::monotonic;
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::load::Load;
 
 fn ready_page(cluster: &Cluster, i: usize) -> String {
-    let mut page = TcpStream::connect(cluster.nodes[i].http).unwrap();
+    let mut page = connect_tcp(cluster.nodes[i].http).unwrap();
     page.write_all(b"GET /ready HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").unwrap();
     let mut text = String::new();
     page.read_to_string(&mut text).unwrap();
@@ -17,7 +16,7 @@ fn ready_page(cluster: &Cluster, i: usize) -> String {
 }
 
 fn wait_for_master(cluster: &Cluster, i: usize) {
-    cluster.wait_for("that master", 20, |cluster| (cluster.master() == i).then_some(()));
+    cluster.wait_for("that master", |cluster| (cluster.master() == i).then_some(()));
 }
 
 #[test]
@@ -40,7 +39,7 @@ fn a_master_is_drained_while_stock_clients_commit() {
     let page = ready_page(&cluster, old);
     assert!(page.contains(" 503 ") && page.contains("drained"), "{page}");
     cluster.type_line(&undo).done();
-    cluster.wait_for("the node to serve", 20, |cluster| {
+    cluster.wait_for("the node to serve", |cluster| {
         ready_page(cluster, old).contains(" 200 ").then_some(())
     });
     load.finish(&cluster);
@@ -68,7 +67,7 @@ fn a_paused_master_is_replaced_when_its_pause_ends() {
     let (name, other) = (cluster.nodes[old].name.clone(), (old + 1) % 3);
     cluster.ctl_on(other, &["pause", "--node", &name]).done();
     cluster.kill(old);
-    let resume = cluster.wait_for("the first line to say what to type", 20, |cluster| {
+    let resume = cluster.wait_for("the first line to say what to type", |cluster| {
         let status = cluster.type_line("packmaster ctl status").stdout;
         let (_, command) = status.lines().next()?.split_once("UNAVAILABLE, data is safe. Run: ")?;
         command.contains("resume").then(|| command.to_owned())
@@ -77,7 +76,7 @@ fn a_paused_master_is_replaced_when_its_pause_ends() {
     assert_ne!(cluster.master(), old);
 
     cluster.ctl(&["pause", "--for", "300ms"]).done();
-    cluster.wait_for("the pause to expire", 20, |cluster| {
+    cluster.wait_for("the pause to expire", |cluster| {
         (!cluster.try_status().ok()?.paused).then_some(())
     });
     assert!(cluster.ctl(&["history"]).stdout.contains("the pause has expired"));

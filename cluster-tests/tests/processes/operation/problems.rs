@@ -13,8 +13,6 @@ use crate::copies::own_archive::{archived, set};
 use crate::security::strangers::page;
 use crate::support::standby::put;
 
-const SOON_S: u64 = 60;
-
 fn find(cluster: &Cluster, code: &str) -> Option<Value> {
     let status: Value = serde_json::from_str(&cluster.ctl(&["status"]).stdout).ok()?;
     status["problems"].as_array()?.iter().find(|problem| problem["code"] == code).cloned()
@@ -23,12 +21,12 @@ fn find(cluster: &Cluster, code: &str) -> Option<Value> {
 /// Waits until the status lists a problem with this code, and returns it.
 #[track_caller]
 pub fn wait_for_problem(cluster: &Cluster, code: &str) -> Value {
-    cluster.wait_for(code, SOON_S, |cluster| find(cluster, code))
+    cluster.wait_for(code, |cluster| find(cluster, code))
 }
 
 #[track_caller]
 pub fn wait_for_end(cluster: &Cluster, code: &str) {
-    cluster.wait_for(code, SOON_S, |cluster| find(cluster, code).is_none().then_some(()));
+    cluster.wait_for(code, |cluster| find(cluster, code).is_none().then_some(()));
 }
 
 fn deployed(name: &str) -> String {
@@ -43,7 +41,7 @@ fn a_failing_archive_shows_everywhere_until_it_works_again() {
         format!("hook.a={{on=['problem'], command=['sh','-c','cat >> {}']}}", events.display());
     let cluster = Builder::default().nodes(1).set(&hook).start();
     let wait_for_event = |state: &str| {
-        cluster.wait_for(state, SOON_S, |_| {
+        cluster.wait_for(state, |_| {
             let text = fs::read_to_string(&events).ok()?;
             let mut all = text.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
             all.find(|event| event["code"] == "archive_failing" && event["state"] == state)
@@ -76,7 +74,7 @@ fn a_failing_archive_shows_everywhere_until_it_works_again() {
     wait_for_event("ended");
     assert!(!page(http, "/metrics").contains(metric));
     let mut number = 2;
-    cluster.wait_for("the check to succeed", SOON_S, |cluster| {
+    cluster.wait_for("the check to succeed", |cluster| {
         // After slow appends on a busy machine, the disk counts as slow until further appends are fast.
         number += 1;
         put(cluster.nodes[0].durus, number);
@@ -94,7 +92,7 @@ fn an_idle_proxy_of_a_master_without_a_majority_is_not_ready_and_is_named() {
     for slave in slaves {
         cluster.kill(slave);
     }
-    let problem = cluster.wait_for("the proxy to miss the majority", SOON_S, |cluster| {
+    let problem = cluster.wait_for("the proxy to miss the majority", |cluster| {
         let problem = find(cluster, "proxy_not_ready")?;
         problem["text"].as_str()?.contains("no majority").then_some(problem)
     });
@@ -117,7 +115,7 @@ fn an_idle_proxy_of_a_master_without_a_majority_is_not_ready_and_is_named() {
 fn a_silent_proxy_is_named_until_it_is_started_again() {
     let cluster = Builder::default().nodes(1).start();
     let first = Proxy::start(&cluster, &["--set", "name=web1"]);
-    cluster.wait_for("the proxy in the status", SOON_S, |cluster| {
+    cluster.wait_for("the proxy in the status", |cluster| {
         cluster.ctl(&["status"]).json()["proxies"]["connected"].get(0).map(|_| ())
     });
     first.signal(Signal::KILL);

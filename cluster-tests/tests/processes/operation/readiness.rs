@@ -2,18 +2,16 @@
 //! (`simulation/readiness.rs`).
 
 use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::os::unix::net::UnixDatagram;
 use std::process::Command;
 use std::time::Duration;
 
 use cluster_tests::binary::packmaster;
+use cluster_tests::client::connect_tcp;
 use cluster_tests::cluster::{Builder, Cluster};
 
-const SOON_S: u64 = 30;
-
 fn is_yes(cluster: &Cluster, question: &str) -> [bool; 2] {
-    let mut page = TcpStream::connect(cluster.nodes[0].http).unwrap();
+    let mut page = connect_tcp(cluster.nodes[0].http).unwrap();
     write!(page, "GET /{question} HTTP/1.1\r\nHost: test\r\nConnection: close\r\n\r\n").unwrap();
     let mut text = String::new();
     page.read_to_string(&mut text).unwrap();
@@ -21,14 +19,14 @@ fn is_yes(cluster: &Cluster, question: &str) -> [bool; 2] {
 }
 
 fn wait_for_answers(cluster: &Cluster, serves: bool) {
-    cluster.wait_for("the pages and probes", SOON_S, |cluster| {
+    cluster.wait_for("the pages and probes", |cluster| {
         let answers = ["ready", "master", "health"].map(|question| is_yes(cluster, question));
         (answers == [[serves; 2], [serves; 2], [true; 2]]).then_some(())
     });
 }
 
 fn wait_for_text(cluster: &Cluster, systemd: &UnixDatagram, begins: &str) {
-    cluster.wait_for(begins, SOON_S, |_| {
+    cluster.wait_for(begins, |_| {
         let mut message = [0; 1024];
         let len = systemd.recv(&mut message).ok()?;
         let message = String::from_utf8_lossy(&message[..len]);

@@ -35,7 +35,7 @@ fn a_real_kill_replays_after_the_ring_has_wrapped_twice() {
     };
     for _ in 0..2 {
         let (_, last, _) = first_and_last(&cluster);
-        cluster.wait_for("the ring to wrap", 60, |cluster| {
+        cluster.wait_for("the ring to wrap", |cluster| {
             commit(cluster, 1, 50);
             (first_and_last(cluster).0 > last).then_some(())
         });
@@ -107,7 +107,7 @@ fn forecasts_come_true() {
 
     cluster.kill(0);
     commit(&cluster, 1, 1);
-    let real = cluster.wait_for("the new master", 20, |cluster| {
+    let real = cluster.wait_for("the new master", |cluster| {
         let status = cluster.try_status().ok().filter(|it| it.epoch > epoch)?;
         status.master.filter(|_| status.nodes[1].state.contains("in step"))
     });
@@ -126,7 +126,7 @@ fn an_archive_has_no_secrets_of_hooks_and_collectors() {
         .set("log.otlp_commits_one_in=1")
         .start();
     commit(&cluster, 0, 1);
-    cluster.wait_for("the hook and the export to fail", 30, |cluster| {
+    cluster.wait_for("the hook and the export to fail", |cluster| {
         let log = typed(cluster, "packmaster ctl log n1 --lines 1000");
         log.find("s3cret").and(log.find("cannot export traces"))
     });

@@ -8,12 +8,11 @@ use std::time::SystemTime;
 use cluster_tests::client::{Client, record};
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::proxy::Proxy;
+use cluster_tests::wait::LIMIT;
 use serde_json::Value;
 
 use crate::operation::advice::{has_commits, line};
 use crate::security::strangers::page;
-
-const SOON_S: u64 = 30;
 
 fn node_of(cluster: &Cluster, asked: usize, node: usize) -> Value {
     cluster.ctl_on(asked, &["status"]).done().json()["nodes"][node].clone()
@@ -28,27 +27,26 @@ fn the_clients_of_a_proxy_are_counted_once() {
     client.new_oids(1).unwrap();
     client.commit(&[(0, record(0, b"first", &[]))]).unwrap();
     // The proxy now moves to the master, and the node of the commits is asked below.
-    cluster.wait_for("the master", SOON_S, |cluster| {
+    cluster.wait_for("the master", |cluster| {
         (proxy.followed(cluster) == cluster.master()).then_some(())
     });
     for nth in 1..50u8 {
         client.commit(&[(0, record(0, &[nth], &[]))]).unwrap();
     }
     let sum = |name| (0..3).map(|i| cluster.metric(i, name).unwrap()).sum::<u64>();
-    cluster
-        .wait_for("the commits", SOON_S, |_| (sum("packmaster_commits_total") >= 50).then_some(()));
+    cluster.wait_for("the commits", |_| (sum("packmaster_commits_total") >= 50).then_some(()));
     assert_eq!(sum("packmaster_commits_total"), 50);
     assert_eq!(sum("packmaster_commit_duration_seconds_count"), 50);
     assert_eq!(sum("packmaster_loads_total"), 1);
     // If the master stalls, the proxy follows another node for a while, which knows nothing of the commits.
-    cluster.wait_for("the followed node to report the client and its latency", SOON_S, |cluster| {
+    cluster.wait_for("the followed node to report the client and its latency", |cluster| {
         let followed = proxy.followed(cluster);
         let node = node_of(cluster, followed, followed);
         (node["clients"] == 1 && node["commit_latency_ms"].as_f64() > Some(0.0)).then_some(())
     });
 
     // If the last appends were slow, the status has advice about the disks, until further appends are fast.
-    cluster.wait_for("no disk to count as slow", SOON_S, |cluster| {
+    cluster.wait_for("no disk to count as slow", |cluster| {
         cluster.wait_level();
         let is_slow = (0..3).any(|i| cluster.status_of(i).summary.contains(" is slow."));
         if is_slow {
@@ -72,16 +70,15 @@ fn the_lag_is_the_age_of_the_oldest_missing_commit() {
     has_commits(&cluster, 0, b"on all");
     // n2 is asked for the lag, so it must have heard that n3 has this commit.
     let seq = cluster.wait_level().node("n3").seq;
-    cluster.wait_for("n2 to hear how far n3 is", SOON_S, |cluster| {
+    cluster.wait_for("n2 to hear how far n3 is", |cluster| {
         (cluster.try_status_of(1).ok()?.node("n3").seq >= seq).then_some(())
     });
     cluster.kill(2);
     let before = SystemTime::now();
     has_commits(&cluster, 0, b"missed");
     let lag = |cluster: &Cluster| node_of(cluster, 1, 2)["lag"]["seconds"].as_f64().unwrap();
-    cluster.wait_for("the lag to grow without commits", SOON_S, |cluster| {
-        (lag(cluster) > 2.0).then_some(())
-    });
+    cluster
+        .wait_for("the lag to grow without commits", |cluster| (lag(cluster) > 2.0).then_some(()));
     has_commits(&cluster, 0, b"newer");
     cluster.ctl(&["pack", "--wait"]).done();
     let seconds = lag(&cluster);
@@ -92,7 +89,7 @@ fn the_lag_is_the_age_of_the_oldest_missing_commit() {
     assert_eq!(cluster.metric(0, "packmaster_learner_in_step{node=\"n3\"}"), Some(0));
     cluster.launch(2);
     cluster.wait_level();
-    cluster.wait_for("n2 to see no lag", SOON_S, |cluster| (lag(cluster) == 0.0).then_some(()));
+    cluster.wait_for("n2 to see no lag", |cluster| (lag(cluster) == 0.0).then_some(()));
     cluster.finish();
 }
 
@@ -106,7 +103,7 @@ fn a_starting_node_says_how_far_it_is() {
     cluster.launch(2);
     let ask = line(&cluster, 0, "n3 is starting");
     let socket = cluster.nodes[2].data.join("ctl.sock");
-    cluster.wait_for("the socket for ctl", SOON_S, |cluster| {
+    cluster.wait_for("the socket for ctl", |cluster| {
         let answer =
             cluster.type_line(&format!("packmaster status --check --node {}", socket.display()));
         (answer.code == Some(3) && answer.stderr.contains("it is starting: ")).then_some(())
@@ -179,11 +176,12 @@ fn spans_count_as_exported_only_if_the_collector_has_taken_them() {
         .set("log.otlp_commits_one_in=1")
         .start();
     has_commits(&cluster, 0, b"first");
-    let (first, again) = (requests.recv().unwrap(), requests.recv().unwrap());
+    let (first, again) =
+        (requests.recv_timeout(LIMIT).unwrap(), requests.recv_timeout(LIMIT).unwrap());
     assert!(again.1 == first.1 && again.0.duration_since(first.0).unwrap().as_secs() >= 1);
     has_commits(&cluster, 0, b"second");
-    let redirected = requests.recv().unwrap().1.matches("spanId").count() as u64;
-    cluster.wait_for("the dropped spans", SOON_S, |cluster| {
+    let redirected = requests.recv_timeout(LIMIT).unwrap().1.matches("spanId").count() as u64;
+    cluster.wait_for("the dropped spans", |cluster| {
         cluster
             .metric(0, "packmaster_spans_dropped_total")
             .filter(|dropped| *dropped == 1 + redirected)
@@ -199,7 +197,8 @@ fn a_webhook_waits_as_long_as_it_is_asked_to() {
         .set(&format!("hook.chat.url={url}"))
         .set("hook.chat.on=['role']")
         .start();
-    let (first, again) = (requests.recv().unwrap(), requests.recv().unwrap());
+    let (first, again) =
+        (requests.recv_timeout(LIMIT).unwrap(), requests.recv_timeout(LIMIT).unwrap());
     assert!(again.1 == first.1 && again.0.duration_since(first.0).unwrap().as_secs() >= 3);
     cluster.finish();
 }

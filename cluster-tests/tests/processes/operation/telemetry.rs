@@ -4,11 +4,12 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
 use std::process::Stdio;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
+use cluster_tests::child::{Limited, Running};
 use cluster_tests::client::{Client, Loaded, commit_data, record};
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::ports::Ports;
+use cluster_tests::wait::LIMIT;
 use serde_json::Value;
 
 fn log(cluster: &Cluster, words: &str) -> Vec<Value> {
@@ -71,10 +72,10 @@ fn one_id_follows_a_commit_and_an_election_through_logs_and_traces() {
         .start();
     let follow = |cluster: &Cluster, trace: &Value, lines: &str, names: &str| {
         let words = format!("--trace {}", trace.as_str().unwrap());
-        cluster.wait_for(lines, 30, |cluster| {
+        cluster.wait_for(lines, |cluster| {
             (sorted(&log(cluster, &words), "msg") == lines).then_some(())
         });
-        let found = cluster.wait_for(names, 30, |_| {
+        let found = cluster.wait_for(names, |_| {
             let found = Vec::from_iter(
                 spans.lock().unwrap().iter().filter(|it| it["traceId"] == *trace).cloned(),
             );
@@ -100,7 +101,7 @@ fn one_id_follows_a_commit_and_an_election_through_logs_and_traces() {
         raised.stderr
     );
     client.store(oid, b"x");
-    let line = cluster.wait_for("a line of the commit", 30, |cluster| {
+    let line = cluster.wait_for("a line of the commit", |cluster| {
         log(cluster, &format!("{name} --room commits")).pop()
     });
     assert_eq!(line["node"], name);
@@ -113,7 +114,7 @@ fn one_id_follows_a_commit_and_an_election_through_logs_and_traces() {
 
     let epoch = cluster.wait_healthy().epoch;
     cluster.kill(master);
-    let opened = cluster.wait_for("the line of the new master", 30, |cluster| {
+    let opened = cluster.wait_for("the line of the new master", |cluster| {
         let mut lines = log(cluster, &format!("{name} --room decisions")).into_iter();
         lines.find(|it| {
             it["msg"] == "decision: opened" && it["fields"]["epoch"].as_u64() > Some(epoch)
@@ -155,10 +156,8 @@ fn what_clients_do_is_counted_exactly_while_the_collector_is_down() {
     }
     assert_eq!(bob.load(anns).unwrap(), Loaded::Invalid);
 
-    let admin = packmaster::ctl::client::Client::new(
-        vec![cluster.nodes[0].peer.to_string()],
-        Duration::from_secs(30),
-    );
+    let admin =
+        packmaster::ctl::client::Client::new(vec![cluster.nodes[0].peer.to_string()], LIMIT);
     let text = admin.metrics_text().unwrap();
     for line in [
         "commits_total 5",
@@ -177,7 +176,7 @@ fn what_clients_do_is_counted_exactly_while_the_collector_is_down() {
         assert!(text.contains(&format!("\npackmaster_{line}\n")), "{line} is missing in\n{text}");
     }
     assert!(cluster.metric(0, "packmaster_fsync_duration_seconds_count{file=\"data\"}") >= Some(5));
-    cluster.wait_for("dropped spans, and a warning", 30, |cluster| {
+    cluster.wait_for("dropped spans, and a warning", |cluster| {
         cluster.metric(0, "packmaster_spans_dropped_total").filter(|spans| *spans > 0)?;
         admin
             .log_tail(u32::MAX)
@@ -191,9 +190,9 @@ fn what_clients_do_is_counted_exactly_while_the_collector_is_down() {
 #[test]
 fn a_follower_gets_each_decision_once_also_across_a_restart() {
     let mut cluster = Builder::default().nodes(1).start();
-    let line = "exec timeout 60 packmaster ctl log --room decisions --follow --output json";
-    let mut follower = cluster.shell(line).stdout(Stdio::piped()).spawn().unwrap();
-    let mut lines = BufReader::new(follower.stdout.take().unwrap()).lines();
+    let line = "exec packmaster ctl log --room decisions --follow --output json";
+    let mut follower = Running::start(cluster.shell(line).stdout(Stdio::piped()));
+    let mut lines = follower.take_stdout().lines();
     let mut number = 0;
     let mut read_until = |what: &str| loop {
         let line: Value = serde_json::from_str(&lines.next().expect(what).unwrap()).unwrap();
@@ -209,6 +208,6 @@ fn a_follower_gets_each_decision_once_also_across_a_restart() {
     read_until("decision: opened");
     drop(lines);
     cluster.ctl(&["pause"]).done();
-    assert!(follower.wait().unwrap().success(), "it ends when nobody reads");
+    assert!(follower.status_in_time().unwrap().success(), "it ends when nobody reads");
     cluster.finish();
 }

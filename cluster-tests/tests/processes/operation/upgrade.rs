@@ -7,6 +7,8 @@ use std::path::Path;
 use std::process::Command;
 
 use cluster_tests::binary::{PREVIOUS, packmaster, release};
+use cluster_tests::child::Limited;
+use cluster_tests::client::connect_tcp;
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::fixture::{Fixture, Place, print};
 use cluster_tests::proxy::Proxy;
@@ -25,7 +27,7 @@ fn versions(cluster: &Cluster) -> Vec<String> {
 
 /// Waits until `ctl upgrade check` allows the next node, and returns what it says.
 fn allowed(cluster: &Cluster) -> Value {
-    cluster.wait_for("`ctl upgrade check` to agree", 60, |cluster| {
+    cluster.wait_for("`ctl upgrade check` to agree", |cluster| {
         let check = cluster.ctl(&["upgrade", "check"]);
         (check.code == Some(0)).then(|| check.json())
     })
@@ -37,7 +39,7 @@ fn restart(fixture: &mut Fixture, i: usize, program: &Path, version: &str) {
     fixture.wait_for_commits("commits while a node is stopped", 10);
     fixture.cluster.launch_by(i, Command::new(program));
     let runs = |cluster: &Cluster| (versions(cluster)[i] == version).then_some(());
-    fixture.cluster.wait_for("the node to report its version", 60, runs);
+    fixture.cluster.wait_for("the node to report its version", runs);
     fixture.cluster.wait_healthy();
     fixture.healed(i);
 }
@@ -113,8 +115,8 @@ fn long_run_a_cluster_under_load_is_upgraded_and_downgraded() {
     }
     let mut status = Command::new(&old);
     status.args(["ctl", "status", "--check", "--node", &fixture.cluster.nodes[0].peer.to_string()]);
-    fixture.cluster.wait_for("the old ctl to report a healthy cluster", 30, |_| {
-        status.output().expect("run the old ctl").status.success().then_some(())
+    fixture.cluster.wait_for("the old ctl to report a healthy cluster", |_| {
+        status.output_in_time().expect("run the old ctl").status.success().then_some(())
     });
     fixture.finish();
 }
@@ -133,7 +135,7 @@ fn a_directory_of_a_newer_version_is_refused_and_not_changed() {
         .expect("write the identity");
     let before = contents(&data);
     cluster.launch(2);
-    assert!(!cluster.wait_ended(2, 30).success());
+    assert!(!cluster.wait_ended(2).success());
     let log = cluster.nodes[2].log_text();
     assert!(log.contains("a newer version has changed the data directory to format 2"), "{log}");
     let rescue = cluster.ctl(&["rescue", "show", data.to_str().expect("a path in UTF-8")]);
@@ -183,7 +185,7 @@ fn exchange(stream: &mut TcpStream, hello: &Hello) -> Hello {
 fn a_node_accepts_a_newer_program_only_if_they_share_a_protocol() {
     let cluster = Builder::default().nodes(1).start();
     let greet = |to: SocketAddr, oldest| {
-        exchange(&mut TcpStream::connect(to).expect("connect"), &of_the_future(oldest))
+        exchange(&mut connect_tcp(to).expect("connect"), &of_the_future(oldest))
     };
     assert_eq!(greet(cluster.nodes[0].peer, 1).refused, "");
     let refused = greet(cluster.nodes[0].peer, 8).refused;
@@ -202,7 +204,8 @@ fn ctl_names_the_version_of_a_node_that_is_too_new() {
         }
     });
     let mut ctl = Command::new(packmaster());
-    let output = ctl.args(["ctl", "status", "--timeout", "2s", "--node", &address]).output();
+    let output =
+        ctl.args(["ctl", "status", "--timeout", "2s", "--node", &address]).output_in_time();
     let output = output.expect("run ctl");
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(!output.status.success() && said.contains("runs packmaster 9.0.0"), "{said}");

@@ -53,7 +53,7 @@ fn a_backup_leaves_the_room_for_a_pack_and_its_refusal_shows_until_one_succeeds(
         "packmaster ctl backup named.durus",
         "packmaster ctl backup - >../redirected.durus",
         &format!("packmaster ctl backup . --at-seq {seq}"),
-        "TMPDIR=. timeout 60 packmaster ctl at --listen 127.0.0.1:0",
+        "TMPDIR=. packmaster ctl at --listen 127.0.0.1:0",
     ] {
         assert_refused(&type_in(&cluster, &dir, line), 1, ROOM_OF_N1);
         assert_eq!(names(&dir), older, "{line}");
@@ -63,14 +63,14 @@ fn a_backup_leaves_the_room_for_a_pack_and_its_refusal_shows_until_one_succeeds(
     assert_eq!(cluster.ctl(&["status", "--check"]).code, Some(1));
 
     let stored = cluster.nodes[0].data.join("refused-backup");
-    cluster.wait_for("the stored refusal", 60, |_| stored.exists().then_some(()));
+    cluster.wait_for("the stored refusal", |_| stored.exists().then_some(()));
     cluster.terminate(0);
     cluster.launch(0);
     wait_for_problem(&cluster, PROBLEM);
     cluster.wait_healthy();
 
     // The new process takes the unreachable objects for live until it has marked its file.
-    cluster.wait_for("the mark", 60, |cluster| {
+    cluster.wait_for("the mark", |cluster| {
         let status = cluster.ctl(&["status"]).json();
         status["nodes"][0]["disk"]["garbage_bytes"].as_u64().filter(|bytes| *bytes > 10 * MIB)
     });
@@ -92,7 +92,7 @@ fn older_files_count_as_room_but_a_backup_does_not_push_them_out() {
         let listing = cluster.ctl(&["generations"]).json();
         listing["nodes"][0]["generations"].as_array().unwrap().len() - 1
     };
-    cluster.wait_for("the older file", 60, |_| (older_files() == 1).then_some(()));
+    cluster.wait_for("the older file", |_| (older_files() == 1).then_some(()));
     // The backup has 12 MiB, a pack needs 31 MiB, and commits need 21 MiB.
     leave_free(&cluster, 32);
     assert_refused(&type_in(&cluster, &dir, BACKUP), 1, ROOM_OF_N1);
@@ -150,7 +150,7 @@ fn long_run_a_refusal_reaches_the_status_through_a_node_of_the_previous_release(
     let disk = SmallDisk::mount(&small, 1).unwrap();
     let wait_for_refusal = |is_shown: bool| {
         for node in [1, 2] {
-            cluster.wait_for("the status of a new node", 60, |cluster| {
+            cluster.wait_for("the status of a new node", |cluster| {
                 let status = cluster.ctl_on(node, &["status"]).stdout;
                 (status.contains(PROBLEM) == is_shown).then_some(())
             });

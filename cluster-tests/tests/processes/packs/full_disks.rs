@@ -12,7 +12,6 @@ use crate::support::common::python;
 use crate::support::stock_client::StockClient;
 
 const DISK_MIB: u32 = 64;
-const PATIENCE_S: u64 = 60;
 const SMALL_COMMIT: &str = "c.abort(); root['n'] = 2; c.commit()";
 const LARGE_COMMIT: &str = "c.abort(); root['n'] = os.urandom(5 << 20); c.commit()";
 
@@ -24,7 +23,7 @@ fn problem_codes(cluster: &Cluster) -> Vec<String> {
 }
 
 pub fn wait_until_refused(cluster: &Cluster) {
-    cluster.wait_for("the status to say that commits are refused", PATIENCE_S, |cluster| {
+    cluster.wait_for("the status to say that commits are refused", |cluster| {
         problem_codes(cluster).iter().any(|code| code == "commits_refused").then_some(())
     });
 }
@@ -104,7 +103,7 @@ fn a_single_node_refuses_only_the_commits_that_do_not_fit() {
     client.commit("import os; root['n'] = 1");
     cluster.nodes[0].small_disk().fill(3 << 20);
     assert_eq!(client.run(LARGE_COMMIT), "WriteConflictError");
-    cluster.wait_for("the status to name the refusal", PATIENCE_S, |cluster| {
+    cluster.wait_for("the status to name the refusal", |cluster| {
         problem_codes(cluster).iter().any(|code| code == "large_commit_refused").then_some(())
     });
     let advice = cluster.ctl(&["status"]).json()["next"][0].to_string();
@@ -134,7 +133,7 @@ pub fn check_one_full_disk(builder: Builder) {
     // This is more than the reserve holds.
     assert_eq!(client.run(LARGE_COMMIT), "done");
     let name = cluster.nodes[full].name.clone();
-    cluster.wait_for("the node to report that it lacks commits", PATIENCE_S, |cluster| {
+    cluster.wait_for("the node to report that it lacks commits", |cluster| {
         let status = cluster.try_status_of(full).ok()?;
         (status.verdict == "degraded" && !status.node(&name).in_step).then_some(())
     });
@@ -142,7 +141,7 @@ pub fn check_one_full_disk(builder: Builder) {
     assert!(problem_codes(&cluster).contains(&"disk_full".to_owned()));
     assert!(Client::connect(cluster.nodes[full].durus).is_err());
     cluster.ctl(&["pack", "--wait"]).done();
-    cluster.wait_for("the space that the node needs", PATIENCE_S, |cluster| {
+    cluster.wait_for("the space that the node needs", |cluster| {
         cluster.ctl(&["status"]).stdout.contains("for the packed file").then_some(())
     });
 

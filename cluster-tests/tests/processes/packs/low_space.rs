@@ -27,7 +27,7 @@ fn make_garbage(cluster: &Cluster, mib: usize, free_mib: u64) {
 }
 
 pub fn wait_generation(cluster: &Cluster, number: u64) {
-    cluster.wait_for("the pack", 120, |cluster| {
+    cluster.wait_for("the pack", |cluster| {
         let status = cluster.try_status().ok()?;
         let mut running = status.nodes.iter().filter(|node| node.answering);
         running.any(|node| node.generation >= number).then_some(())
@@ -35,14 +35,14 @@ pub fn wait_generation(cluster: &Cluster, number: u64) {
 }
 
 pub fn wait_problem(cluster: &Cluster, code: &str) -> Problem {
-    cluster.wait_for(code, 60, |cluster| {
+    cluster.wait_for(code, |cluster| {
         let status: Status = serde_json::from_str(&cluster.ctl(&["status"]).stdout).ok()?;
         status.problems.into_iter().find(|problem| problem.code == code)
     })
 }
 
 pub fn wait_no_problem(cluster: &Cluster) {
-    cluster.wait_for("the check to pass", 60, |cluster| {
+    cluster.wait_for("the check to pass", |cluster| {
         (cluster.ctl(&["status", "--check"]).code == Some(0)).then_some(())
     });
 }
@@ -61,7 +61,7 @@ pub fn low_space_setting(cluster: &Cluster) -> Value {
 
 /// What the files were kept for that this node has released, once there are `count`.
 fn wait_released(cluster: &Cluster, node: usize, count: usize) -> Vec<String> {
-    cluster.wait_for("the release of a file", 60, |cluster| {
+    cluster.wait_for("the release of a file", |cluster| {
         let listing = cluster.ctl_on(node, &["generations"]).json();
         let released = listing["nodes"][node]["released"].as_array()?;
         let kept_for = released.iter().map(|file| file["kept_for"].as_str().unwrap().to_owned());
@@ -129,7 +129,7 @@ fn live_data_causes_a_warning_and_no_pack_until_some_of_it_is_deleted() {
     let mut client = StockClient::connect(cluster.nodes[0].durus);
     (0..8).for_each(|key| store(&mut client, key));
     cluster.nodes[0].small_disk().fill(31 << 20);
-    cluster.wait_for("the warning with the growth", 60, |cluster| {
+    cluster.wait_for("the warning with the growth", |cluster| {
         wait_problem(cluster, "disk_too_small").text.contains("per day").then_some(())
     });
     assert!(cluster.terminate(0).success());
@@ -183,7 +183,7 @@ fn a_master_whose_disk_is_nearly_full_stays_until_the_pack_has_ended() {
     cluster.wait_logged(master, "pack: marking", 1);
     cluster.nodes[master].small_disk().fill(15 << 20);
     for node in 0..3 {
-        cluster.wait_for("the report of the master's disk", 60, |cluster| {
+        cluster.wait_for("the report of the master's disk", |cluster| {
             let json = cluster.ctl_on(node, &["status"]).stdout;
             let status: Status = serde_json::from_str(&json).ok()?;
             status.node(&name)?.failing.as_ref().map(drop)
@@ -242,9 +242,7 @@ fn files_for_the_archive_are_released_last_and_their_space_becomes_free() {
     disk.fill(19 << 20);
     assert_eq!(wait_released(&cluster, 0, 1), ["settings"]);
     let wait_free = |mib: u64| {
-        cluster.wait_for("the space of the file", 60, |_| {
-            (disk.free_bytes() > mib << 20).then_some(())
-        })
+        cluster.wait_for("the space of the file", |_| (disk.free_bytes() > mib << 20).then_some(()))
     };
     wait_free(21);
     disk.fill(18 << 20);

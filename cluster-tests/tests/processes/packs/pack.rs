@@ -15,23 +15,21 @@ use crate::support::common::generation;
 
 /// Makes files of about 14 MB, of which a pack keeps 1 MB.
 const GARBAGE: &[&str] = &["--objects", "50", "--size", "20000", "--rounds", "9"];
-/// Enough for such a pack on a busy machine.
-const PACK_S: u64 = 60;
 
 fn garbage(cluster: &Cluster, node: usize, args: &[&str]) -> Value {
     let port = cluster.durus_ports(&[node]);
-    python::run("garbage.py", &[&["--port", port.as_str()], args].concat(), 120)
+    python::run("garbage.py", &[&["--port", port.as_str()], args].concat())
 }
 
 /// Every object that the root reaches, with its record's hash, as this node serves it.
 fn dump(cluster: &Cluster, node: usize) -> Value {
-    python::run("dump.py", &["--port", &cluster.durus_ports(&[node])], 60)
+    python::run("dump.py", &["--port", &cluster.durus_ports(&[node])])
 }
 
 /// Waits until every node has this generation and the same last transaction.
 #[track_caller]
 fn wait_generation(cluster: &Cluster, number: u64) -> Status {
-    cluster.wait_for("the new generation on every node", PACK_S, |cluster| {
+    cluster.wait_for("the new generation on every node", |cluster| {
         let status = cluster.try_status().ok()?;
         let flipped = status.nodes.iter().all(|node| node.generation == number);
         (flipped && generation(&status) == number && status.is_healthy() && status.is_level())
@@ -47,7 +45,7 @@ pub fn wait_linked(cluster: &Cluster, number: u64) {
         let target = fs::read_link(node.file()).ok()?;
         target.file_name()?.to_str()?.get(1..9)?.parse().ok()
     };
-    cluster.wait_for("the link to the packed file on every node", PACK_S, |cluster| {
+    cluster.wait_for("the link to the packed file on every node", |cluster| {
         cluster.nodes.iter().all(|node| linked(node) >= Some(number)).then_some(())
     });
 }
@@ -66,7 +64,7 @@ fn a_pack_writes_the_same_base_as_stock_durus() {
     let copy = cluster.dir().join("before.durus");
     fs::copy(cluster.nodes[0].file(), &copy).expect("copy the file");
 
-    cluster.ctl(&["pack", "--wait", "--timeout", "60s"]).done();
+    cluster.ctl(&["pack", "--wait"]).done();
     let status = wait_generation(&cluster, 2);
     cluster.check_files();
 
@@ -83,7 +81,7 @@ fn a_pack_writes_the_same_base_as_stock_durus() {
     let was = fs::metadata(&copy).expect("the length of the copy").len();
     assert!((packed.len() as u64) < was / 4, "{was} bytes became {}", packed.len());
     let path = copy.to_str().expect("a path in UTF-8");
-    python::run("stock_pack.py", &[path], 60);
+    python::run("stock_pack.py", &[path]);
     let stock = fs::read(&copy).expect("read the file that stock Durus has packed");
     assert_eq!(new.seal().start, stock.len(), "length of the base and of stock Durus's file");
     assert!(packed.starts_with(&stock), "the base differs from stock Durus's file");
@@ -97,7 +95,7 @@ fn a_pack_writes_the_same_base_as_stock_durus() {
     garbage(&cluster, 2, &["--rounds", "1", "--objects", "50", "--size", "100"]);
     cluster.check_files();
     let name = file.to_str().expect("a path in UTF-8");
-    let all = python::run("dump.py", &["--file", name, "--all"], 60);
+    let all = python::run("dump.py", &["--file", name, "--all"]);
     assert!(all["count"].as_u64() > Some(50), "stock Durus reads {} objects", all["count"]);
     cluster.finish();
 }
@@ -108,8 +106,8 @@ fn packs_under_load_disconnect_no_client() {
     let made = garbage(&cluster, 0, GARBAGE);
     let load = Load::start(&cluster, true);
     for number in 2..4 {
-        cluster.ctl(&["pack", "--wait", "--timeout", "60s"]).done();
-        cluster.wait_for("the new generation", PACK_S, |cluster| {
+        cluster.ctl(&["pack", "--wait"]).done();
+        cluster.wait_for("the new generation", |cluster| {
             let status = cluster.try_status().ok()?;
             (generation(&status) == number && status.is_healthy()).then_some(())
         });
@@ -135,8 +133,8 @@ fn long_run_a_master_that_hands_over_builds_afterwards() {
     cluster.ctl(&["config", "set", "pack.master", "hand_over"]).done();
     for number in 2..4 {
         let before = cluster.master();
-        cluster.ctl(&["pack", "--wait", "--timeout", "60s"]).done();
-        let status = cluster.wait_for("the new generation on every node", PACK_S, |cluster| {
+        cluster.ctl(&["pack", "--wait"]).done();
+        let status = cluster.wait_for("the new generation on every node", |cluster| {
             let status = cluster.try_status().ok()?;
             let flipped = status.nodes.iter().all(|node| node.generation == number);
             (flipped && status.is_healthy()).then_some(status)
@@ -177,8 +175,8 @@ fn long_run_a_node_that_was_down_builds_the_new_generation_itself() {
             load_some(&cluster, at_work);
         }
         let file_bytes = fs::metadata(cluster.nodes[late].file()).expect("its length").len();
-        cluster.ctl(&["pack", "--wait", "--timeout", "60s"]).done();
-        cluster.wait_for("the new generation on the other nodes", PACK_S, |cluster| {
+        cluster.ctl(&["pack", "--wait"]).done();
+        cluster.wait_for("the new generation on the other nodes", |cluster| {
             (generation(&cluster.try_status().ok()?) == number).then_some(())
         });
         load_some(&cluster, at_work);
@@ -220,7 +218,7 @@ fn long_run_a_pack_completes_although_the_master_is_killed() {
         load.wait_for_commits(&cluster, monotonic());
         cluster.launch(master);
         // Whatever the kill has interrupted, the controller starts the pack again until there is a new generation.
-        cluster.wait_for("the new generation", PACK_S, |cluster| {
+        cluster.wait_for("the new generation", |cluster| {
             let status = cluster.try_status().ok()?;
             (generation(&status) >= number && status.is_healthy()).then_some(())
         });
@@ -261,10 +259,10 @@ fn a_pack_starts_by_itself_when_there_is_enough_garbage() {
     cluster.ctl(&["config", "set", "pack.min_distance", "0s"]).done();
     cluster.ctl(&["config", "set", "pack.garbage_share", "50"]).done();
     garbage(&cluster, 0, SMALL);
-    cluster.ctl(&["pack", "--wait", "--timeout", "60s"]).done();
+    cluster.ctl(&["pack", "--wait"]).done();
     wait_generation(&cluster, 2);
     let made = garbage(&cluster, 0, SMALL);
-    cluster.wait_for("a generation without a command", PACK_S, |cluster| {
+    cluster.wait_for("a generation without a command", |cluster| {
         (generation(&cluster.try_status().ok()?) > 2).then_some(())
     });
     // `pack.min_distance` is 0, so there may be several packs.
@@ -303,7 +301,7 @@ fn a_cancelled_pack_leaves_no_files() {
     let made = garbage(&cluster, 0, GARBAGE);
     cluster.ctl(&["config", "set", "pack.rate", "3MB"]).done();
     cluster.ctl(&["pack"]).done();
-    cluster.wait_for("a node that is writing the base", 60, |cluster| {
+    cluster.wait_for("a node that is writing the base", |cluster| {
         let pack = cluster.try_status().ok()?.pack?;
         let nodes = pack["nodes"].as_array()?;
         let at_work = nodes.iter().find(|node| node["phase"] == "build")?;
@@ -313,13 +311,13 @@ fn a_cancelled_pack_leaves_no_files() {
         (!files(cluster, "building").is_empty() && at_work["seconds_left"].is_f64()).then_some(())
     });
     cluster.ctl(&["pack", "--cancel"]).done();
-    cluster.wait_for("the files of the cancelled pack to be removed", 15, |cluster| {
+    cluster.wait_for("the files of the cancelled pack to be removed", |cluster| {
         let left = [files(cluster, "building"), files(cluster, "g00000002")].concat();
         (left.is_empty() && cluster.try_status().ok()?.pack.is_none()).then_some(())
     });
     assert_eq!(generation(&cluster.wait_healthy()), 1);
     cluster.ctl(&["config", "set", "pack.rate", "default"]).done();
-    cluster.ctl(&["pack", "--wait", "--timeout", "60s"]).done();
+    cluster.ctl(&["pack", "--wait"]).done();
     wait_generation(&cluster, 2);
     assert_eq!(garbage(&cluster, 2, &["--check"]), made);
     cluster.finish();
@@ -336,12 +334,12 @@ fn long_run_a_member_that_is_down_does_not_lift_the_limit_for_old_generations() 
     cluster.kill(away);
     for number in 2..4 {
         load_some(&cluster, at_work);
-        cluster.ctl(&["pack", "--wait", "--timeout", "60s"]).done();
-        cluster.wait_for("the new generation on the other nodes", PACK_S, |cluster| {
+        cluster.ctl(&["pack", "--wait"]).done();
+        cluster.wait_for("the new generation on the other nodes", |cluster| {
             (generation(&cluster.try_status().ok()?) == number).then_some(())
         });
     }
-    cluster.wait_for("only the current file on the running nodes", 30, |cluster| {
+    cluster.wait_for("only the current file on the running nodes", |cluster| {
         let told = cluster.ctl(&["generations"]).json();
         let has_one = |i: &usize| {
             told["nodes"][*i]["generations"].as_array().is_some_and(|all| all.len() == 1)
@@ -369,12 +367,12 @@ fn long_run_old_generations_are_kept_for_a_member_that_is_down() {
     cluster.kill(away);
     for number in 2..5 {
         load_some(&cluster, at_work);
-        cluster.ctl(&["pack", "--wait", "--timeout", "60s"]).done();
-        cluster.wait_for("the new generation on the other nodes", PACK_S, |cluster| {
+        cluster.ctl(&["pack", "--wait"]).done();
+        cluster.wait_for("the new generation on the other nodes", |cluster| {
             (generation(&cluster.try_status().ok()?) == number).then_some(())
         });
     }
-    let held = cluster.wait_for("the kept generations in the status", 20, |cluster| {
+    let held = cluster.wait_for("the kept generations in the status", |cluster| {
         let status = cluster.ctl(&["status"]).json();
         (status["held_back"]["generations"] == 2).then(|| status["held_back"].clone())
     });
@@ -387,7 +385,7 @@ fn long_run_old_generations_are_kept_for_a_member_that_is_down() {
     // The member comes back, and finds the generations that it needs.
     cluster.launch(away);
     wait_generation(&cluster, 4);
-    cluster.wait_for("the old generations to be removed", 20, |cluster| {
+    cluster.wait_for("the old generations to be removed", |cluster| {
         let old = [files(cluster, "g00000001"), files(cluster, "g00000002")].concat();
         old.is_empty().then_some(())
     });

@@ -10,10 +10,8 @@ use cluster_tests::proxy::Proxy;
 use cluster_tests::{python, stock};
 use serde_json::{Value, json};
 
-const CASE_S: u64 = 100;
-
 fn play(case: &str, ports: &str) -> Value {
-    python::run("pack_objects.py", &[case, "--ports", ports], CASE_S)
+    python::run("pack_objects.py", &[case, "--ports", ports])
 }
 
 /// What the clients of a stock server saw, and what those of a cluster saw.

@@ -4,6 +4,7 @@ use std::fs;
 
 use cluster_tests::client::{Client, Committed, record};
 use cluster_tests::cluster::{Builder, Cluster};
+use cluster_tests::wait::LONG_LIMIT;
 use packmaster::admin::model::Status;
 
 use crate::copies::own_archive::set;
@@ -26,7 +27,7 @@ fn generation_of(cluster: &Cluster, node: usize) -> u64 {
 /// Writes garbage through `node` until that has this generation. A commit may be refused while it waits for the pack.
 fn write_until_generation(cluster: &Cluster, node: usize, generation: u64) {
     let mut client = StockClient::connect(cluster.nodes[node].durus);
-    cluster.wait_for("the pack", 180, |cluster| {
+    cluster.wait_for_within("the pack", LONG_LIMIT, |cluster| {
         for _ in 0..4 {
             let answer = client.run(REPLACE_OBJECT);
             assert!(["done", "WriteConflictError"].contains(&&*answer), "{answer}");
@@ -41,7 +42,7 @@ fn write_garbage(cluster: &Cluster, node: usize, mib: usize) {
 }
 
 fn wait_in_sync(cluster: &Cluster, node: usize, generation: u64) {
-    cluster.wait_for("the node to be in sync", 120, |cluster| {
+    cluster.wait_for("the node to be in sync", |cluster| {
         let status = cluster.try_status().ok()?;
         (status.nodes[node].in_step && status.nodes[node].generation >= generation).then_some(())
     });
@@ -92,7 +93,7 @@ fn long_run_a_master_without_room_hands_over_for_the_advised_pack() {
             process.small_disk().fill(if node == master { 20 } else { 40 } * MIB);
         }
         // Advice from the time while the disks were being filled is outdated.
-        cluster.wait_for("all nodes to report their filled disks", 60, |cluster| {
+        cluster.wait_for("all nodes to report their filled disks", |cluster| {
             let status: Status = serde_json::from_str(&cluster.ctl(&["status"]).stdout).ok()?;
             let is_short = status.problems.iter().any(|it| it.code == "no_space_for_pack");
             let are_filled = status.nodes.iter().all(|node| node.disk.free_bytes <= 41 * MIB);
@@ -142,9 +143,8 @@ fn long_run_a_file_whose_orphans_do_not_fit_stays_until_the_advice_moves_it() {
         assert!(matches!(orphan, Ok(Committed::Yes)), "{orphan:?}");
         cluster.kill(master);
         others.iter().for_each(|node| cluster.launch(*node));
-        cluster.wait_for("the pack", 60, |it| {
-            (it.ctl(&["pack", "--wait"]).code == Some(0)).then_some(())
-        });
+        cluster
+            .wait_for("the pack", |it| (it.ctl(&["pack", "--wait"]).code == Some(0)).then_some(()));
         cluster.nodes[master].small_disk().fill(2 * MIB);
         cluster.launch(master);
         let advice = cluster.advice(others[0], "then fetches the packed file");
@@ -153,7 +153,7 @@ fn long_run_a_file_whose_orphans_do_not_fit_stays_until_the_advice_moves_it() {
         let (move_away, start) = advice.rsplit_once("; ").unwrap();
         assert!(start.starts_with("packmaster node --config"), "{advice}");
         cluster.type_line(&move_away.replace("/var/tmp", kept.to_str().unwrap())).done();
-        cluster.wait_ended(master, 60);
+        cluster.wait_ended(master);
         // The harness starts the node as its user.
         cluster.launch(master);
         wait_in_sync(&cluster, master, 2);
@@ -175,7 +175,7 @@ fn check_commits_wait_for_slow_pack(builder: Builder) {
     set(&cluster, "pack.rate", "1KiB");
     cluster.ctl(&["pack"]).done();
     let wait_for_priority = |is_low: bool| {
-        cluster.wait_for("the priority of the mark", 60, |cluster| {
+        cluster.wait_for("the priority of the mark", |cluster| {
             let priorities = job_priorities(cluster, 0);
             let own = rustix::process::getpriority_process(None).unwrap();
             let has_low = priorities.iter().any(|nice| *nice > i64::from(own));
@@ -212,7 +212,7 @@ fn long_run_history_stays_while_it_fits_and_the_status_says_when_it_has_gone() {
         cluster.ctl(&["pack", "--wait"]).done();
         // Less than the next pack needs.
         cluster.nodes[0].small_disk().fill(28 * MIB);
-        cluster.wait_for("the node to notice", 60, |cluster| {
+        cluster.wait_for("the node to notice", |cluster| {
             cluster.metric(0, "packmaster_disk_free_bytes").filter(|bytes| *bytes < 30 * MIB)
         });
         store(&mut client, 0);

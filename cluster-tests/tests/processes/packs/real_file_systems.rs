@@ -4,8 +4,9 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::process::{Child, Stdio};
+use std::process::Stdio;
 
+use cluster_tests::child::{Limited, Running};
 use cluster_tests::client::Client;
 use cluster_tests::cluster::{Builder, Cluster, command_on};
 use cluster_tests::disks::{AS_SERVICE_USER, FileSystem, SERVICE_USER};
@@ -17,7 +18,6 @@ use crate::packs::full_disks::{
 use crate::support::stock_client::StockClient;
 
 const DISK_MIB: u32 = 64;
-const PATIENCE_S: u64 = 60;
 
 pub fn on_ext4_and_xfs(test: &str, check: impl Fn(Builder)) {
     for file_system in [FileSystem::Ext4, FileSystem::Xfs] {
@@ -147,7 +147,7 @@ fn long_run_a_former_master_cuts_its_file_back_on_a_full_disk() {
         slaves.into_iter().for_each(|node| cluster.stop(node));
         client.run("import threading; threading.excepthook = lambda _: None");
         client.run("root['n'] = 5; threading.Thread(target=c.commit).start()");
-        cluster.wait_for("the master to append", PATIENCE_S, |_| {
+        cluster.wait_for("the master to append", |_| {
             (file.metadata().unwrap().len() > committed_bytes).then_some(())
         });
         (0..3).for_each(|node| cluster.kill(node));
@@ -156,7 +156,7 @@ fn long_run_a_former_master_cuts_its_file_back_on_a_full_disk() {
         wait_until_refused(&cluster);
         cluster.launch(former);
         cluster.wait_logged(former, "cut back to the common point", 1);
-        cluster.wait_for("the former master to be in sync", PATIENCE_S, |cluster| {
+        cluster.wait_for("the former master to be in sync", |cluster| {
             cluster.try_status_of(former).ok().filter(|status| status.is_level())
         });
         check_only_reads(cluster.nodes[former].durus);
@@ -212,16 +212,6 @@ fn long_run_data_files_take_as_much_space_as_they_are_long() {
     });
 }
 
-/// A command of the service user, which is killed when this is dropped.
-struct Running(Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 #[test]
 #[ignore = "the long run"]
 fn long_run_serve_and_join_start_again_on_a_full_disk() {
@@ -238,10 +228,9 @@ fn long_run_serve_and_join_start_again_on_a_full_disk() {
         };
         let start = |line: &str, address| {
             let log = File::options().create(true).append(true).open(&node.log).unwrap();
-            let mut running =
-                Running(command(line).stdout(Stdio::null()).stderr(log).spawn().unwrap());
-            cluster.wait_for(line, PATIENCE_S, |_| {
-                assert!(running.0.try_wait().unwrap().is_none(), "{line}\n{}", node.log_text());
+            let mut running = Running::start(command(line).stdout(Stdio::null()).stderr(log));
+            cluster.wait_for(line, |_| {
+                assert!(running.try_wait().unwrap().is_none(), "{line}\n{}", node.log_text());
                 Client::connect(address).ok()
             });
             running
@@ -263,13 +252,13 @@ fn long_run_serve_and_join_start_again_on_a_full_disk() {
             fill_all(&cluster);
             let _running = start(&line, address);
             check_only_reads(address);
-            let status = command("ctl status --node").arg(&socket).output().unwrap();
+            let status = command("ctl status --node").arg(&socket).output_in_time().unwrap();
             assert!(String::from_utf8_lossy(&status.stdout).contains("refuses"), "{status:?}");
         }
 
         node.small_disk().empty();
         let _node = start(&serve(node.durus.port()), node.durus);
-        let invite = command("invite --proxy --advertise 127.0.0.1").output().unwrap();
+        let invite = command("invite --proxy --advertise 127.0.0.1").output_in_time().unwrap();
         let invitation = String::from_utf8_lossy(&invite.stdout);
         let token = invitation.split_whitespace().find(|word| word.starts_with("pm1_"));
         let token = token.unwrap_or_else(|| panic!("{invite:?}"));

@@ -20,7 +20,6 @@ const OBJECTS: u64 = 100_000;
 const OBJECT_BYTES: usize = 560;
 /// Fetching a base takes about four seconds, so a test can do something in the middle.
 const SLOWLY: &str = "limits.fetch_bytes_per_s_max=8000000";
-const PATIENCE_S: u64 = 60;
 
 fn start(objects: u64) -> Cluster {
     permit::take();
@@ -49,8 +48,8 @@ fn wires(cluster: &Cluster, node: usize) -> [u64; 3] {
 }
 
 fn pack(cluster: &Cluster, generation: u64) {
-    cluster.ctl(&["pack", "--wait", "--timeout", "60s"]).done();
-    cluster.wait_for("the new generation", PATIENCE_S, |cluster| {
+    cluster.ctl(&["pack", "--wait"]).done();
+    cluster.wait_for("the new generation", |cluster| {
         let status = cluster.try_status().ok()?;
         status.generation.filter(|it| it.number == generation)
     });
@@ -58,7 +57,7 @@ fn pack(cluster: &Cluster, generation: u64) {
 
 #[track_caller]
 fn wait_together(cluster: &Cluster, generation: u64) -> Status {
-    cluster.wait_for("all nodes at one position", PATIENCE_S, |cluster| {
+    cluster.wait_for("all nodes at one position", |cluster| {
         let status = cluster.try_status().ok()?;
         let flipped = status.nodes.iter().all(|node| node.generation == generation);
         (flipped && status.is_healthy() && status.is_level()).then_some(status)
@@ -97,7 +96,7 @@ impl Late {
     /// Waits until the late slave has fetched this share of the base. The fetch must still be running.
     fn fetch_to(&self, permille: u64) -> u64 {
         let wanted = self.base_len * permille / 1000;
-        self.cluster.wait_for("a part of the base", PATIENCE_S, |cluster| {
+        self.cluster.wait_for("a part of the base", |cluster| {
             let bytes = cluster
                 .metric(self.late, "packmaster_rebase_wire_bytes_total{method=\"base\"}")
                 .filter(|bytes| *bytes >= wanted)?;
@@ -214,7 +213,7 @@ fn a_source_dies(fixture: &mut Late, dies: usize) {
     fixture.cluster.launch(fixture.late);
     fixture.fetch_to(300);
     fixture.cluster.kill(dies);
-    fixture.cluster.wait_for("the late node's rebase", PATIENCE_S, |cluster| {
+    fixture.cluster.wait_for("the late node's rebase", |cluster| {
         let late = cluster.nodes[fixture.late].name.clone();
         let status = cluster.try_status().ok()?;
         (status.node(&late).generation == 2).then_some(())

@@ -4,10 +4,11 @@
 //! REAL_FAULTS_SEED changes the moments.
 
 use std::fs;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::fixture::{Fixture, Place};
+use cluster_tests::wait;
 
 use crate::support::common::generation;
 
@@ -19,10 +20,6 @@ const RATE: &str = "1500KB";
 const KILL_WITHIN_MS: u64 = 1000;
 /// At least this many kills must happen during a pack.
 const HIT_MIN: usize = 4;
-/// Enough for a pack that one or two elections cancel, and that starts again by itself.
-const PACK_S: u64 = 60;
-/// A node looks for leftover files every 5 s while nothing else happens.
-const TIDY_S: u64 = 20;
 
 #[derive(Clone, Copy, Debug)]
 enum Whom {
@@ -116,7 +113,7 @@ fn long_run_ten_packs_in_a_row_complete_despite_kills() {
             fixture.cluster.launch(victim);
         }
         rate(&fixture, "0");
-        fixture.cluster.wait_for("the next generation on every node", PACK_S, |cluster| {
+        fixture.cluster.wait_for("the next generation on every node", |cluster| {
             let status = cluster.try_status().ok()?;
             let there = |node: &cluster_tests::status::Node| node.generation >= first + nth;
             (status.is_healthy() && status.nodes.iter().all(there)).then_some(())
@@ -129,12 +126,10 @@ fn long_run_ten_packs_in_a_row_complete_despite_kills() {
     let current = generation(&fixture.cluster.wait_healthy());
     assert_eq!(current, first + PACKS, "no other pack may run");
     assert!(hit >= HIT_MIN, "only {hit} kills hit a pack");
-    let deadline = Instant::now() + Duration::from_secs(TIDY_S);
-    while !leftovers(&fixture.cluster, current).is_empty() {
+    wait::until_ok("the removal of leftover files", || {
         let left = leftovers(&fixture.cluster, current);
-        assert!(Instant::now() < deadline, "leftover files: {left:?}");
-        fixture.pause(100, 200);
-    }
+        if left.is_empty() { Ok(()) } else { Err(format!("{left:?}")) }
+    });
     let history = fixture.cluster.ctl(&["history"]).json();
     let decisions = history["decisions"].as_array().expect("decisions");
     let ended = decisions.iter().filter(|told| told["what"] == "generation");

@@ -5,6 +5,7 @@ use std::fs;
 use cluster_tests::binary::packmaster;
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::ports::Ports;
+use cluster_tests::wait::LONG_LIMIT;
 use cluster_tests::{python, stock};
 use serde_json::{Value, json};
 
@@ -57,7 +58,7 @@ fn attack(builder: Builder, column: usize) {
     let (mut cluster, described) = target(builder, &ports);
     // One attacker takes the address of a member that is down.
     assert!(cluster.terminate(2).success());
-    let found = python::run("attacks.py", &[&described.to_string()], 120);
+    let found = python::run_within("attacks.py", &[&described.to_string()], LONG_LIMIT);
     let found: Vec<[String; 3]> = serde_json::from_value(found).expect("attack, port and result");
     found.iter().for_each(|row| println!("{column}| {}", row.join(" | ")));
 
@@ -92,6 +93,6 @@ fn long_run_attacks_on_a_cluster_without_tls_end_as_documented() {
 fn stock_clients_and_openssl_use_ports_with_tls() {
     let ports = Ports::reserve();
     let (cluster, described) = target(Builder::default().nodes(1).tls(), &ports);
-    println!("{}", python::run("tls_clients.py", &[&described.to_string()], 120));
+    println!("{}", python::run_within("tls_clients.py", &[&described.to_string()], LONG_LIMIT));
     cluster.finish();
 }

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, UNIX_EPOCH};
 
+use cluster_tests::child::Limited;
 use cluster_tests::cluster::{Builder, Certificates, Cluster};
 use cluster_tests::proxy::Proxy;
 use packmaster::security::{DAY, PemFilePaths, Role};
@@ -29,7 +30,7 @@ fn openssl(dir: &Path, script: &str) {
     let done = Command::new("sh")
         .args(["-c", &format!("{OPENSSL}{script}")])
         .current_dir(dir)
-        .output()
+        .output_in_time()
         .unwrap();
     assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
 }
@@ -140,7 +141,7 @@ fn proxies_and_administrators_are_warned() {
     let web = authority.issue_for(Role::Proxy, "web", DAY * 5 / 2);
     let proxy = Proxy::start(&cluster, &["--tls", web.to_str().unwrap()]);
     let renew = line(&cluster, 0, "cert renew web");
-    cluster.wait_for("the proxy's warning", 30, |_| proxy.log_text().find("expires in 2 days"));
+    cluster.wait_for("the proxy's warning", |_| proxy.log_text().find("expires in 2 days"));
     assert!(
         cluster.metric(0, "packmaster_peer_certificate_expires_seconds{proxy=\"web\"}").is_some()
     );
@@ -151,7 +152,7 @@ fn proxies_and_administrators_are_warned() {
             renew.replacen("  #", " --days 90 #", 1)
         ))
         .done();
-    cluster.wait_for("the warning to end", 30, |cluster| {
+    cluster.wait_for("the warning to end", |cluster| {
         cluster.try_status().ok().filter(|status| status.next.is_empty())
     });
     drop(proxy);
@@ -171,7 +172,7 @@ fn a_replaced_disk_loses_its_certificate_unless_the_new_disk_uses_it() {
             cluster.protect(2, &authority, "tls");
         }
         cluster.launch(2);
-        cluster.wait_for("the new disk to be noticed", 30, |cluster| {
+        cluster.wait_for("the new disk to be noticed", |cluster| {
             let next = cluster.try_status().ok()?.next;
             format!("{next:?}").contains("member replace n3").then_some(())
         });
@@ -200,19 +201,19 @@ fn a_removed_member_loses_its_certificate() {
     let remove = |name| format!("packmaster ctl member remove {name} --force --reason test");
     let kept = cluster.type_line(&format!("{} --keep-certificate --wait", remove("n3"))).done();
     assert!(kept.stdout.contains("packmaster cert revoke n3"), "{kept:?}");
-    cluster.wait_ended(2, 30);
+    cluster.wait_ended(2);
     fs::rename(&cluster.nodes[2].data, cluster.dir().join("removed")).unwrap();
     let config = cluster.dir().join("n3.toml");
     fs::write(&config, fs::read_to_string(&config).unwrap().replace("id = 3", "id = 4")).unwrap();
     cluster.launch(2);
-    cluster.wait_for("the node to ask", 30, |cluster| {
+    cluster.wait_for("the node to ask", |cluster| {
         cluster.ctl(&["member", "add", "n3", "--dry-run"]).code.filter(|code| *code == 0)
     });
     assert_eq!(cluster.status_of(0).next, [""; 0]);
     cluster.kill(2);
 
     assert!(cluster.type_line(&remove("n2")).done().stdout.contains("Its certificate is revoked"));
-    cluster.wait_ended(1, 30);
+    cluster.wait_ended(1);
     let shown = cluster.type_line(&format!("{cert} show")).done().stdout;
     assert_eq!(
         Vec::from_iter(

@@ -8,7 +8,7 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::time::{Duration, Instant};
 
-use cluster_tests::client::{Client, Committed, record};
+use cluster_tests::client::{Client, Committed, connect_tcp, record};
 use cluster_tests::cluster::{Builder, Cluster};
 use packmaster::proto::control::peer_message::Kind;
 use packmaster::proto::control::{Beat, FenceRequest, Hello, PeerMessage, PeerView, RaftMessage};
@@ -16,13 +16,10 @@ use prost::Message;
 
 use crate::support::common::frame;
 
-const PATIENCE: Duration = Duration::from_secs(30);
 const LOGS: [&str; 2] = ["raft-a.log", "raft-b.log"];
 
 fn connect(cluster: &Cluster, to: usize) -> TcpStream {
-    let stream = TcpStream::connect(cluster.nodes[to].peer).expect("connect to a node");
-    stream.set_read_timeout(Some(PATIENCE)).expect("set a timeout");
-    stream
+    connect_tcp(cluster.nodes[to].peer).expect("connect to a node")
 }
 
 /// The hello with which a node introduces itself.
@@ -58,7 +55,7 @@ fn forge(cluster: &Cluster, from: usize, to: usize, kind: Kind) {
 /// Commits a new object through this node.
 fn commit(cluster: &Cluster, through: usize) {
     let mut client = Client::connect(cluster.nodes[through].durus).expect("connect");
-    cluster.wait_for("a commit without a conflict", PATIENCE.as_secs(), |_| {
+    cluster.wait_for("a commit without a conflict", |_| {
         client.sync().expect("sync");
         let oid = client.new_oids(1).expect("get a new oid")[0];
         let done = client.commit(&[(oid, record(oid, b"data", &[]))]).expect("commit");
@@ -154,7 +151,7 @@ fn losing_one_raft_log_loses_no_acknowledged_setting() {
     let (kept, lost) = (cluster.nodes[keep].name.clone(), cluster.nodes[lose].name.clone());
     // The two get the time for several elections.
     let until = Instant::now() + Duration::from_secs(6);
-    cluster.wait_for("the status to say why there is no master and what to do", 60, |cluster| {
+    cluster.wait_for("the status to say why there is no master and what to do", |cluster| {
         let status = cluster.try_status().ok()?;
         assert_eq!(
             status.master, None,
@@ -165,7 +162,7 @@ fn losing_one_raft_log_loses_no_acknowledged_setting() {
         (named && next && Instant::now() >= until).then_some(())
     });
     cluster.launch(keep);
-    cluster.wait_for("a master", 20, |cluster| cluster.try_status().ok()?.master);
+    cluster.wait_for("a master", |cluster| cluster.try_status().ok()?.master);
     let settings = cluster.ctl(&["config", "show"]).done().stdout;
     assert!(settings.contains("7777"), "the acknowledged setting is lost: {settings}");
     commit(&cluster, lag);

@@ -16,7 +16,7 @@ use rand_chacha::rand_core::{RngCore, SeedableRng};
 
 use crate::support::common::frame;
 
-/// Invalid input is answered by closing at once. This time is for a busy machine.
+/// Invalid input is answered by closing at once. A longer wait could also end by a timeout of the node.
 const CLOSED: Duration = Duration::from_secs(8);
 /// Time to wait for the end of a client that stops within a command. The node disconnects it after
 /// `limits.command_max`.
@@ -167,8 +167,7 @@ fn send_all(cluster: &Cluster, node: &Node, to: SocketAddr, all: &[Nonsense], lo
         if logged && !piece.hang_up {
             let what =
                 format!("a line about {} from {from} in the log of {}", piece.what, node.name);
-            cluster
-                .wait_for(&what, 10, |_| node.log_text().contains(&from.to_string()).then_some(()));
+            cluster.wait_for(&what, |_| node.log_text().contains(&from.to_string()).then_some(()));
         }
     }
 }
@@ -196,7 +195,7 @@ fn long_run_invalid_input_on_any_port_affects_no_other_client() {
     let after = cluster.wait_healthy();
     assert_eq!((before.epoch, &before.master), (after.epoch, &after.master));
     // A node's report of its clients is up to a quarter of a second old.
-    cluster.wait_for("no other clients than the 3 writers", 20, |cluster| {
+    cluster.wait_for("no other clients than the 3 writers", |cluster| {
         let nodes = cluster.try_status().ok()?.nodes;
         (nodes.iter().map(|node| node.clients).sum::<u64>() == 3).then_some(())
     });

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::process::{Command, Output};
 
 use cluster_tests::binary::packmaster;
+use cluster_tests::child::Limited;
 use cluster_tests::cluster::Builder;
 use cluster_tests::stock;
 
@@ -20,7 +21,7 @@ fn ctl(binary: &Path, user: Option<u32>, socket: &Path, words: &[&str]) -> Outpu
         command.uid(user).gid(user);
     }
     command.args(["ctl", "--node"]).arg(socket).args(words).env_remove("PACKMASTER_TLS");
-    command.output().expect("run ctl")
+    command.output_in_time().expect("run ctl")
 }
 
 #[test]

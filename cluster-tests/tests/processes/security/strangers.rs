@@ -12,19 +12,27 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use cluster_tests::binary::packmaster;
+use cluster_tests::child::{Limited, Running};
 use cluster_tests::client::{Busy, Client, Committed, Loaded, record};
 use cluster_tests::cluster::{Cluster, STEADY_SILENCE};
 use cluster_tests::ports::{Ports, allow_connections};
+use cluster_tests::wait::LIMIT;
 
 use crate::security::lost_connections;
 
 /// More than a node accepts on each port.
 const MANY: usize = 600;
-const PATIENCE: Duration = Duration::from_secs(10);
+
+/// A crowd must not delay a page until the node has timed its connections out.
+const PAGE_IN_CROWD_WITHIN: Duration = Duration::from_secs(10);
 
 pub fn page(address: SocketAddr, path: &str) -> String {
-    let mut stream = TcpStream::connect_timeout(&address, PATIENCE).expect("connect");
-    stream.set_read_timeout(Some(PATIENCE)).expect("set a timeout");
+    page_within(address, path, LIMIT)
+}
+
+fn page_within(address: SocketAddr, path: &str, limit: Duration) -> String {
+    let mut stream = TcpStream::connect_timeout(&address, limit).expect("connect");
+    stream.set_read_timeout(Some(limit)).expect("set a timeout");
     write!(stream, "GET {path} HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n").expect("send");
     let mut text = String::new();
     stream.read_to_string(&mut text).expect("read the page");
@@ -40,7 +48,7 @@ fn crowd(
     let mut held = std::collections::VecDeque::new();
     move || {
         // The node may also refuse or reset a connection.
-        if let Ok(mut stream) = TcpStream::connect_timeout(&to, PATIENCE) {
+        if let Ok(mut stream) = TcpStream::connect_timeout(&to, LIMIT) {
             let _ = stream.write_all(greeting);
             held.push_back(stream);
             opened.fetch_add(1, Ordering::Relaxed);
@@ -66,7 +74,7 @@ fn silent_connections_keep_nobody_out() {
         Box::new(crowd(node.peer, b"", opened[0].clone())) as Box<dyn FnMut() + Send>,
         Box::new(crowd(node.http, b"GET /status HTTP/1.1\r\nX: ", opened[1].clone())),
     ]);
-    cluster.wait_for("the crowds", 60, |_| {
+    cluster.wait_for("the crowds", |_| {
         opened.iter().all(|count| count.load(Ordering::Relaxed) > MANY).then_some(())
     });
     let (durus, http) = (node.durus, node.http);
@@ -75,7 +83,8 @@ fn silent_connections_keep_nobody_out() {
         std::fs::read_dir(format!("/proc/{pid}/fd")).expect("list its open files").count()
     };
     assert!(files() < 500, "{} open files", files());
-    assert!(page(http, "/ready").starts_with("HTTP/1.1 200"), "{}", page(http, "/ready"));
+    let ready = page_within(http, "/ready", PAGE_IN_CROWD_WITHIN);
+    assert!(ready.starts_with("HTTP/1.1 200"), "{ready}");
     cluster.ctl_on(slave, &["status"]).done();
     // A member that starts now must be able to talk to the crowded node, in both directions.
     cluster.kill(other);
@@ -104,28 +113,24 @@ fn a_copy_of_a_node_does_not_displace_it_and_is_reported() {
     // Freeze the node meanwhile: a copy of a changing file is torn and does not start.
     cluster.stop(copied);
     let twin = dir.path().join("data");
-    let done = Command::new("cp").arg("-a").args([&data, &twin]).status().expect("run cp");
+    let done = Command::new("cp").arg("-a").args([&data, &twin]).status_in_time().expect("run cp");
     assert!(done.success());
     cluster.cont(copied);
     cluster.wait_healthy();
     let ports = Ports::reserve();
     let set = |key: &str, value: String| format!("--set={key}={value}");
     let address = |port: u16| format!("127.0.0.1:{port}");
-    let mut process = Command::new(packmaster())
-        .arg("node")
-        .arg("--config")
-        .arg(data.with_extension("toml"))
-        .args([
-            set("data", twin.display().to_string()),
-            set("listen.durus", address(ports.port(0))),
-            set("listen.peer", address(ports.port(1))),
-            set("listen.http", address(ports.port(2))),
-            set("timing.silence_ms", STEADY_SILENCE.as_millis().to_string()),
-            set("log.file", dir.path().join("log").display().to_string()),
-        ])
-        .spawn()
-        .expect("start the copy");
-    let status = cluster.wait_for("the copy to be reported", 30, |cluster| {
+    let mut command = Command::new(packmaster());
+    command.arg("node").arg("--config").arg(data.with_extension("toml")).args([
+        set("data", twin.display().to_string()),
+        set("listen.durus", address(ports.port(0))),
+        set("listen.peer", address(ports.port(1))),
+        set("listen.http", address(ports.port(2))),
+        set("timing.silence_ms", STEADY_SILENCE.as_millis().to_string()),
+        set("log.file", dir.path().join("log").display().to_string()),
+    ]);
+    let process = Running::start(&mut command);
+    let status = cluster.wait_for("the copy to be reported", |cluster| {
         let status = cluster.try_status().ok()?;
         status
             .summary
@@ -145,11 +150,10 @@ fn a_copy_of_a_node_does_not_displace_it_and_is_reported() {
     assert_eq!(lost_connections(&cluster), lost_before, "the copy has displaced the node");
     // The copy logs it too.
     let refusal = format!("accepts connections of {name} only from the process that answers at");
-    cluster.wait_for(&refusal, 30, |_| {
+    cluster.wait_for(&refusal, |_| {
         std::fs::read_to_string(dir.path().join("log")).ok()?.find(&refusal)
     });
-    process.kill().expect("kill the copy");
-    process.wait().expect("wait for the copy");
+    drop(process);
     let after = cluster.wait_healthy();
     assert!(after.epoch <= epoch + 1, "epoch {} after {epoch}", after.epoch);
     cluster.finish();

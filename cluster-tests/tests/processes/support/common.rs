@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 
+use cluster_tests::child::Limited;
 use cluster_tests::client::Client;
 use cluster_tests::cluster::Cluster;
 use cluster_tests::status::Status;
@@ -19,7 +20,8 @@ pub fn connect(to: SocketAddr) -> Client {
 /// Runs a script with stock Durus, and returns its trimmed output.
 #[track_caller]
 pub fn python(script: &str) -> String {
-    let output = Command::new(stock::python()).arg("-c").arg(script).output().expect("run Python");
+    let output =
+        Command::new(stock::python()).arg("-c").arg(script).output_in_time().expect("run Python");
     let (stdout, stderr) =
         (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "Python: {}\n{stdout}{stderr}\nin\n{script}", output.status);

@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
-use std::thread::sleep;
 use std::time::Duration;
 
 use cluster_tests::client::{Client, Committed, Loaded, record};
@@ -13,12 +12,13 @@ use cluster_tests::journal::{acknowledged_since, read};
 use cluster_tests::ports::Ports;
 use cluster_tests::python::{self, Workload};
 use cluster_tests::stock::Server;
+use cluster_tests::wait;
 use serde_json::Value;
 
 fn verify(server: &Server, journal: &Path) -> Vec<String> {
     let port = server.address.port().to_string();
     let journal = journal.to_str().expect("a path in UTF-8");
-    let found = python::run("verify.py", &["--port", &port, "--journal", journal], 60);
+    let found = python::run("verify.py", &["--port", &port, "--journal", journal]);
     let problems = found["problems"].as_array().expect("the problems are a list").iter();
     problems.map(|problem| problem.as_str().expect("a problem is text").to_string()).collect()
 }
@@ -37,12 +37,11 @@ fn verify_notices_errors_in_a_journal() {
         let told = if journal.exists() { read(&journal) } else { Vec::new() };
         told.iter().filter(|entry| entry.client == "w1").count() > 100
     };
-    while !has_written() {
+    wait::until("the commits of the writer", || {
         load.check_running();
-        assert!(monotonic() < since + 60.0, "the writer commits nothing");
-        sleep(Duration::from_millis(50));
-    }
-    let said = load.finish(20);
+        has_written().then_some(())
+    });
+    let said = load.finish();
     assert_eq!(said["errors"], Value::Array(Vec::new()));
     let told = read(&journal);
     let times = acknowledged_since(&told, since);
@@ -83,7 +82,7 @@ fn the_test_client_works_with_a_stock_server() {
     assert_eq!(told, [0, 1]);
     assert_eq!(other.load(0).expect("load"), Loaded::Record(root));
     other.send(b".").expect("send a goodbye");
-    assert!(other.is_closed_within(Duration::from_secs(5)));
+    assert!(other.is_closed_soon());
     assert!(!one.is_closed_within(Duration::from_millis(300)));
 }
 

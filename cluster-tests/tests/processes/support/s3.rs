@@ -1,13 +1,14 @@
 //! An S3 server on loopback: moto from PyPI, installed below the target directory. It checks signatures.
 
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
-use std::process::{Child, Command, Stdio};
-use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::net::SocketAddr;
+use std::process::{Command, Stdio};
 
+use cluster_tests::child::Running;
+use cluster_tests::client::connect_tcp;
 use cluster_tests::ports::Ports;
 use cluster_tests::stock;
+use cluster_tests::wait;
 
 const MOTO: &str = "5.2.7";
 /// The only bucket.
@@ -18,7 +19,7 @@ pub struct S3 {
     pub address: SocketAddr,
     key: String,
     secret: String,
-    child: Child,
+    child: Running,
     _ports: Ports,
 }
 
@@ -32,22 +33,20 @@ impl S3 {
         let home = home.unwrap_or_else(|error| panic!("cannot install moto: {error:#}"));
         let ports = Ports::reserve();
         let address = SocketAddr::from(([127, 0, 0, 1], ports.port(0)));
-        let child = Command::new(home.join("bin/python"))
+        let mut command = Command::new(home.join("bin/python"));
+        command
             .args(["-m", "moto.server", "-H", "127.0.0.1", "-p", &address.port().to_string()])
             .env_clear()
             .stdin(Stdio::null())
             .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .expect("start moto");
+            .stderr(Stdio::null());
+        let child = Running::start(&mut command);
         let mut s3 =
             S3 { address, key: String::new(), secret: String::new(), child, _ports: ports };
-        let deadline = Instant::now() + Duration::from_secs(120);
-        while TcpStream::connect(address).is_err() {
+        wait::until("moto to listen", || {
             assert_eq!(s3.child.try_wait().expect("query moto"), None, "moto has ended");
-            assert!(Instant::now() < deadline, "moto does not listen");
-            sleep(Duration::from_millis(50));
-        }
+            connect_tcp(address).ok()
+        });
         s3.make_user();
         s3.request("s3", &format!("PUT /{BUCKET}"), "");
         s3.check_signatures(true);
@@ -99,7 +98,7 @@ impl S3 {
     fn request(&self, service: &str, line: &str, body: &str) -> String {
         let kind =
             if service == "iam" { "application/x-www-form-urlencoded" } else { "text/plain" };
-        let mut stream = TcpStream::connect(self.address).expect("connect to moto");
+        let mut stream = connect_tcp(self.address).expect("connect to moto");
         let request = format!(
             "{line} HTTP/1.0\r\nHost: {}\r\nContent-Type: {kind}\r\nContent-Length: {}\r\n\
              Authorization: AWS4-HMAC-SHA256 Credential=setup/20260101/us-east-1/{service}/aws4_request, \
@@ -112,14 +111,6 @@ impl S3 {
         stream.read_to_string(&mut answer).expect("read moto's answer");
         assert!(answer[9..].starts_with('2'), "{line}: {answer}");
         answer
-    }
-}
-
-impl Drop for S3 {
-    fn drop(&mut self) {
-        // The process may have ended already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 

@@ -2,18 +2,20 @@
 
 use std::fs;
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
 
 use cluster_tests::binary::packmaster;
+use cluster_tests::child::{Limited, Running};
+use cluster_tests::client::connect_tcp;
 use cluster_tests::ports::Ports;
+use cluster_tests::wait;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
-use crate::copies::replicate::Follower;
+use crate::copies::replicate::follow;
 use crate::support::common::python;
 use crate::support::s3::S3;
 
@@ -73,18 +75,19 @@ impl Standby {
     /// Runs a line in a shell.
     pub fn run(&self, line: &str) -> Typed {
         let line = line.replacen("packmaster ", "\"$0\" ", 1);
-        let output = self.command(Path::new("sh")).args(["-c", &line]).arg(packmaster()).output();
+        let output =
+            self.command(Path::new("sh")).args(["-c", &line]).arg(packmaster()).output_in_time();
         let output = output.expect("run a shell");
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         Typed { code: output.status.code(), text }
     }
 
     /// Starts `replicate --follow` with these words, into replica.durus and with metrics.
-    pub fn follow(&self, words: &str, variables: &[(&str, &str)]) -> Follower {
+    pub fn follow(&self, words: &str, variables: &[(&str, &str)]) -> Running {
         let mut command = self.command(&packmaster());
         command.args(["replicate", "-d", "replica.durus", "--http", &self.http().to_string()]);
         command.args(words.split(' ')).envs(variables.iter().copied());
-        Follower::spawn(command, &self.path("log"))
+        follow(command, &self.path("log"))
     }
 
     fn http(&self) -> SocketAddr {
@@ -97,7 +100,7 @@ impl Standby {
 
     /// The follower's metric packmaster_replica_NAME.
     pub fn metric(&self, name: &str) -> Option<f64> {
-        let (mut stream, mut text) = (TcpStream::connect(self.http()).ok()?, String::new());
+        let (mut stream, mut text) = (connect_tcp(self.http()).ok()?, String::new());
         stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").ok()?;
         stream.read_to_string(&mut text).ok()?;
         let prefix = format!("packmaster_replica_{name} ");
@@ -106,11 +109,7 @@ impl Standby {
 
     #[track_caller]
     pub fn wait_for(&self, what: &str, mut has_happened: impl FnMut() -> bool) {
-        let deadline = Instant::now() + Duration::from_secs(120);
-        while !has_happened() {
-            assert!(Instant::now() < deadline, "waited in vain for {what}:\n{}", self.log());
-            std::thread::sleep(Duration::from_millis(50));
-        }
+        wait::until_ok(what, || if has_happened() { Ok(()) } else { Err(self.log()) });
     }
 
     #[track_caller]
@@ -178,6 +177,6 @@ pub fn flip(path: &Path, offset: u64) {
     file.set_modified(modified.expect("a time")).expect("set the time");
 }
 
-pub fn signal(follower: &Follower, signal: Signal) {
-    kill_process(Pid::from_child(&follower.0), signal).expect("send a signal");
+pub fn signal(follower: &Running, signal: Signal) {
+    kill_process(Pid::from_child(follower), signal).expect("send a signal");
 }

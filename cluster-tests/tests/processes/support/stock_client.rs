@@ -2,8 +2,9 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::SocketAddr;
-use std::process::{Child, ChildStdout, Stdio};
+use std::process::Stdio;
 
+use cluster_tests::child::{Pipe, Running};
 use cluster_tests::cluster::command_on;
 use cluster_tests::stock;
 
@@ -26,8 +27,8 @@ for line in sys.stdin:
 ";
 
 pub struct StockClient {
-    child: Child,
-    answers: BufReader<ChildStdout>,
+    child: Running,
+    answers: BufReader<Pipe>,
 }
 
 impl StockClient {
@@ -42,8 +43,8 @@ impl StockClient {
             .args(["-c", SCRIPT, &to.port().to_string()])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped());
-        let mut child = command.spawn().expect("run Python");
-        let answers = BufReader::new(child.stdout.take().expect("a pipe"));
+        let mut child = Running::start(&mut command);
+        let answers = child.take_stdout();
         let mut client = StockClient { child, answers };
         assert_eq!(client.run("pass"), "done");
         client
@@ -68,13 +69,5 @@ impl StockClient {
         self.run(
             "c.abort(); result = {name: value.get('n') for name, value in sorted(root.items())}",
         )
-    }
-}
-
-impl Drop for StockClient {
-    fn drop(&mut self) {
-        // It may have ended already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }

@@ -4,6 +4,7 @@
 use std::process::Command;
 
 use cluster_tests::binary::packmaster;
+use cluster_tests::child::Limited;
 use cluster_tests::client::{Client, Loaded};
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::permit;
@@ -28,7 +29,7 @@ fn bench_for(time: &str, address: &str, args: &[&str]) -> Value {
         .args(["bench", "--address", address, "--output", "json", "--time", time])
         .args(["--size", "100", "--objects", "60", "--clients", "3"])
         .args(args)
-        .output()
+        .output_in_time()
         .expect("run bench");
     let said = String::from_utf8_lossy(&output.stdout);
     let talk = String::from_utf8_lossy(&output.stderr);
@@ -124,8 +125,7 @@ fn long_run_bulk_loads_continue_after_a_pack_has_removed_the_objects() {
         let said = std::thread::scope(|scope| {
             let bench =
                 scope.spawn(|| bench_for(time, &name, &["--workload", "bulk", "--bulk", "20"]));
-            cluster
-                .wait_for("the first loads", 30, |cluster| (loads(cluster) > before).then_some(()));
+            cluster.wait_for("the first loads", |cluster| (loads(cluster) > before).then_some(()));
             cluster.ctl(&["pack", "--wait"]).done();
             bench.join().expect("run the bench")
         });

@@ -4,11 +4,12 @@
 use std::fs;
 use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
-use std::process::{Child, ChildStderr, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use cluster_tests::bigfile;
 use cluster_tests::binary::packmaster;
+use cluster_tests::child::{Limited, Pipe, Running};
 use cluster_tests::permit;
 use cluster_tests::ports::Ports;
 use cluster_tests::stock;
@@ -18,10 +19,13 @@ use tempfile::TempDir;
 
 use crate::support::s3::{BUCKET, S3};
 
+/// A limit against hangs for all steps of a drill.
+const DRILL_LIMIT: Duration = Duration::from_secs(1800);
+
 /// A short drill, which is killed when this is dropped. Its temporary directory and its report are in `dir`.
 struct Drill {
-    child: Child,
-    progress: BufReader<ChildStderr>,
+    child: Running,
+    progress: BufReader<Pipe>,
     ports: Ports,
     dir: TempDir,
 }
@@ -44,8 +48,8 @@ impl Drill {
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
         adjust(&mut command);
-        let mut child = command.spawn().expect("start a drill");
-        let progress = BufReader::new(child.stderr.take().expect("a pipe"));
+        let mut child = Running::start(&mut command);
+        let progress = child.take_stderr();
         Drill { child, progress, ports, dir }
     }
 
@@ -56,9 +60,8 @@ impl Drill {
 
     /// The exit status and the report. No process of the drill is left.
     fn finish(&mut self) -> (Option<i32>, Value) {
-        let mut json = String::new();
-        self.child.stdout.take().expect("a pipe").read_to_string(&mut json).expect("read");
-        let code = self.child.wait().expect("wait for the drill").code();
+        let output = self.child.output_within(DRILL_LIMIT).expect("wait for the drill");
+        let (code, json) = (output.status.code(), String::from_utf8_lossy(&output.stdout));
         let mut said = String::new();
         self.progress.read_to_string(&mut said).expect("read the progress");
         assert_eq!(processes_in(self.dir.path()), []);
@@ -90,8 +93,7 @@ impl Drill {
 
 impl Drop for Drill {
     fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        self.child.kill_and_wait();
         if std::thread::panicking() {
             self.dir.disable_cleanup(true);
             eprintln!("the drill is kept in {}", self.dir.path().display());
@@ -154,7 +156,7 @@ fn long_run_a_drill_with_its_archive_in_s3_passes_and_leaves_another_archive_alo
     let type_in = |args: &[&str]| {
         let mut command = Command::new(packmaster());
         s3.configure(command.args(args).current_dir(dir.path()));
-        let output = command.output().expect("run packmaster");
+        let output = command.output_in_time().expect("run packmaster");
         assert!(output.status.success(), "{args:?}: {output:?}");
     };
     let other = dir.path().join("other.durus");
@@ -179,7 +181,7 @@ fn a_drill_refuses_an_archive_that_is_not_in_s3() {
     let dir = TempDir::new().expect("create a directory");
     let mut drill = Command::new(packmaster());
     drill.args(["drill", "--python"]).arg(stock::python()).arg("--archive").arg(dir.path());
-    let output = drill.current_dir(dir.path()).output().expect("run the drill");
+    let output = drill.current_dir(dir.path()).output_in_time().expect("run the drill");
     let said = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{said}");
     assert!(said.contains("--archive needs s3://BUCKET/PREFIX"), "{said}");
@@ -221,8 +223,10 @@ print(tag)";
     let signal = |signal| kill_process(Pid::from_child(&drill.child), signal).expect("a signal");
     signal(Signal::STOP);
     let port = drill.ports.port(0).to_string();
-    let lost =
-        Command::new(stock::python()).args(["-c", LOSE, &port]).output().expect("run Python");
+    let lost = Command::new(stock::python())
+        .args(["-c", LOSE, &port])
+        .output_in_time()
+        .expect("run Python");
     signal(Signal::CONT);
     assert!(lost.status.success(), "{lost:?}");
     let tag = String::from_utf8_lossy(&lost.stdout).trim().to_owned();
@@ -278,13 +282,13 @@ fn a_drill_without_durus_says_how_to_install_it() {
     let dir = TempDir::new().expect("create a directory");
     let mut make = Command::new(stock::python());
     make.args(["-m", "venv", "--without-pip", "bare"]).current_dir(dir.path());
-    assert!(make.status().expect("run Python").success());
+    assert!(make.status_in_time().expect("run Python").success());
     for (python, says) in
         [("bare/bin/python", "No module named 'durus'"), ("./none", "cannot be run")]
     {
         let mut drill = Command::new(packmaster());
         drill.args(["drill", "--python", python]).current_dir(dir.path());
-        let output = drill.output().expect("run the drill");
+        let output = drill.output_in_time().expect("run the drill");
         let said = String::from_utf8_lossy(&output.stderr);
         assert_eq!(output.status.code(), Some(1), "{said}");
         assert!(said.contains(says) && said.contains("pip install Durus"), "{said}");

@@ -5,15 +5,15 @@ use std::fs::File;
 use std::io::{BufRead, BufReader};
 
 use std::path::Path;
-use std::process::{Child, ChildStdout, Command, Output, Stdio};
-use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::process::{Command, Output, Stdio};
 
 use cluster_tests::binary::packmaster;
+use cluster_tests::child::{Limited, Pipe, Running};
 use cluster_tests::permit;
 use cluster_tests::ports::is_free;
 use cluster_tests::python::{self, Workload};
 use cluster_tests::status::Status;
+use cluster_tests::wait;
 use packmaster_sim::chaincheck::check_file;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -41,10 +41,10 @@ pub(crate) fn reserve_base() -> (u16, File) {
     panic!("no free base of ports in {BASES:?}");
 }
 
-/// The process of a playground. Dropping it kills the process.
+/// The process of a playground. Dropping it kills the process, and then its nodes end too.
 struct Playground {
-    child: Child,
-    stdout: BufReader<ChildStdout>,
+    child: Running,
+    stdout: BufReader<Pipe>,
     base: u16,
 }
 
@@ -54,16 +54,16 @@ impl Playground {
     }
 
     fn start_with(base: u16, data: &Path, options: &[&str]) -> Playground {
-        let mut child = Command::new(packmaster())
+        let mut command = Command::new(packmaster());
+        command
             .args(["playground", "--output", "json", "--restart-after", "1s", "--data"])
             .arg(data)
             .args(["--port-base", &base.to_string()])
             .args(options)
             .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .expect("start a playground");
-        let stdout = BufReader::new(child.stdout.take().expect("a pipe"));
+            .stdout(Stdio::piped());
+        let mut child = Running::start(&mut command);
+        let stdout = child.take_stdout();
         Playground { child, stdout, base }
     }
 
@@ -77,27 +77,18 @@ impl Playground {
     /// Asks only n1, since the others may not yet know that it was killed.
     fn wait_healthy(&self) {
         let n1 = format!("127.0.0.1:{}", self.base + 1000);
-        let deadline = Instant::now() + Duration::from_secs(30);
-        loop {
+        wait::until_ok("a healthy playground", || {
             let output = Command::new(packmaster())
                 .args(["ctl", "status", "--output", "json", "--node", &n1])
-                .output()
+                .output_in_time()
                 .expect("run ctl");
             let status = serde_json::from_slice::<Status>(&output.stdout);
             if status.is_ok_and(|status| status.is_healthy()) {
-                return;
+                Ok(())
+            } else {
+                Err(format!("{output:?}"))
             }
-            assert!(Instant::now() < deadline, "not healthy: {output:?}");
-            sleep(Duration::from_millis(100));
-        }
-    }
-}
-
-impl Drop for Playground {
-    fn drop(&mut self) {
-        // The nodes notice that the playground's process has ended, and end too.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        });
     }
 }
 
@@ -130,19 +121,17 @@ fn playground_starts_restarts_killed_nodes_and_stops() {
     let journal = journal.to_str().expect("a path in UTF-8");
     let ports: Vec<String> = (0..3).map(|i| (base + i).to_string()).collect();
     let load = Workload::start("writer.py", &["--ports", &ports.join(","), "--journal", journal]);
-    // Python may take long to start.
-    let deadline = Instant::now() + Duration::from_secs(30);
     let files = || std::fs::read_dir(journal).into_iter().flatten().flatten();
-    while files().filter(|it| it.metadata().is_ok_and(|it| it.len() > 0)).count() < 3 {
-        assert!(Instant::now() < deadline, "the writer commits nothing");
-        sleep(Duration::from_millis(20));
-    }
+    wait::until("a commit of each writer", || {
+        let written = files().filter(|file| file.metadata().is_ok_and(|file| file.len() > 0));
+        (written.count() >= 3).then_some(())
+    });
     kill_process(pids(&line)[0], Signal::KILL).expect("kill n1");
 
     playground.wait_healthy();
-    let said = load.finish(30);
+    let said = load.finish();
     assert_eq!(said["errors"], Value::Array(Vec::new()));
-    let found = python::run("verify.py", &["--port", &ports[0], "--journal", journal], 60);
+    let found = python::run("verify.py", &["--port", &ports[0], "--journal", journal]);
     assert_eq!(found["problems"], Value::Array(Vec::new()), "{found}");
 
     // A second playground on the same ports reports them and starts nothing.
@@ -154,7 +143,7 @@ fn playground_starts_restarts_killed_nodes_and_stops() {
 
     let all = pids(&line);
     kill_process(Pid::from_child(&playground.child), Signal::TERM).expect("stop the playground");
-    let ended = playground.child.wait().expect("wait for the playground");
+    let ended = playground.child.status_in_time().expect("wait for the playground");
     assert!(ended.success(), "{ended}");
     assert!(!all.iter().any(|pid| runs(*pid)), "a node still runs");
     for i in 0..3 {
@@ -166,8 +155,7 @@ fn playground_starts_restarts_killed_nodes_and_stops() {
 fn second_playground(base: u16) -> Output {
     Command::new(packmaster())
         .args(["playground", "--output", "json", "--port-base", &base.to_string()])
-        .stdin(Stdio::null())
-        .output()
+        .output_in_time()
         .expect("start a second playground")
 }
 
@@ -180,7 +168,8 @@ fn verify_files(nodes: &[Value]) {
         let file = data.join("current.durus");
         let checked = check_file(&file);
         bases.push((checked.generation(), checked.seal().chain, checked.commits()));
-        let verify = Command::new(packmaster()).args(["shelf", "verify"]).arg(&file).output();
+        let verify =
+            Command::new(packmaster()).args(["shelf", "verify"]).arg(&file).output_in_time();
         let verify = verify.expect("run shelf verify");
         assert!(verify.status.success(), "{verify:?}");
     }
@@ -200,12 +189,12 @@ fn ctl_finds_the_certificate_of_a_playground_with_tls() {
     let refused = Command::new(packmaster())
         .args(["ctl", "status", "--node", &format!("127.0.0.1:{}", base + 1000)])
         .env("TMPDIR", &elsewhere)
-        .output()
+        .output_in_time()
         .expect("run ctl");
     let told = String::from_utf8_lossy(&refused.stderr);
     assert!(!refused.status.success() && told.contains("only connections with TLS"), "{told}");
     kill_process(Pid::from_child(&playground.child), Signal::TERM).expect("stop the playground");
-    assert!(playground.child.wait().expect("wait for the playground").success());
+    assert!(playground.child.status_in_time().expect("wait for the playground").success());
 }
 
 /// (Regression: the second playground was refused, but only after it had given other ports to the first one's
@@ -220,7 +209,7 @@ fn a_second_playground_in_one_directory_changes_nothing() {
     let before = std::fs::read(&file).expect("read the configuration");
     let (other, _lock) = reserve_base();
     let mut second = Playground::start(other, dir.path());
-    assert!(!second.child.wait().expect("wait for the second playground").success());
+    assert!(!second.child.status_in_time().expect("wait for the second playground").success());
     assert_eq!(std::fs::read(&file).expect("read the configuration"), before);
     playground.wait_healthy();
 }
@@ -265,7 +254,7 @@ fn long_run_chaos_has_every_kind_of_fault_and_finds_all_commits() {
     faults.sort();
     assert_eq!(faults, ["cut", "isolate", "kill", "pack", "stop"]);
     assert_eq!(playground.line()["found"], acknowledged);
-    assert!(playground.child.wait().expect("wait for the playground").success());
+    assert!(playground.child.status_in_time().expect("wait for the playground").success());
     assert!(!pids(&first).into_iter().any(runs), "a node still runs");
 
     let file = dir.path().join("n1/current.durus");
@@ -298,6 +287,7 @@ fn chaos_fails_if_the_database_loses_a_commit() {
     run_python(&lose);
     // The next count finds it, at the latest the one after the signal.
     kill_process(Pid::from_child(&playground.child), Signal::INT).expect("stop the playground");
+    let ended = playground.child.status_in_time().expect("wait for the playground");
     let said = std::io::read_to_string(&mut playground.stdout).expect("read from the playground");
     let last: Value = serde_json::from_str(said.lines().last().expect("a line")).expect("JSON");
     assert!(
@@ -305,5 +295,5 @@ fn chaos_fails_if_the_database_loses_a_commit() {
             < last["acknowledged"].as_u64().expect("a number"),
         "{said}"
     );
-    assert_eq!(playground.child.wait().expect("wait for the playground").code(), Some(1));
+    assert_eq!(ended.code(), Some(1));
 }

@@ -9,7 +9,9 @@ use std::process::{Command, Output, Stdio};
 use std::time::Instant;
 
 use cluster_tests::binary::packmaster;
+use cluster_tests::child::Limited;
 use cluster_tests::permit;
+use cluster_tests::wait::LONG_LIMIT;
 use cluster_tests::{bigfile, stock};
 use tempfile::TempDir;
 
@@ -67,14 +69,14 @@ connection.commit()
 fn run(dir: &Path, args: &[&str]) -> Output {
     let mut command = Command::new(packmaster());
     command.args(args).current_dir(dir).stdin(Stdio::null());
-    command.output().expect("run packmaster")
+    command.output_within(LONG_LIMIT).expect("run packmaster")
 }
 
 fn python(python: &Path, path: Option<&Path>, script: &str, file: &Path) {
     let mut command = Command::new(python);
     command.args(["-c", script]).arg(file).env_remove("PYTHONPATH");
     path.map(|path| command.env("PYTHONPATH", path));
-    let output = command.output().expect("run Python");
+    let output = command.output_in_time().expect("run Python");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 

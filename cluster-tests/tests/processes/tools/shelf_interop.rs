@@ -9,6 +9,7 @@ use std::path::Path;
 use std::process::Command;
 
 use bytes::Bytes;
+use cluster_tests::child::Limited;
 use cluster_tests::ports::Ports;
 use cluster_tests::stock::Server;
 use packmaster::disk::posix::PosixDisk;
@@ -47,7 +48,7 @@ fn stock(dir: &Path, script: &str) -> String {
         .arg("-c")
         .arg(format!("{PRELUDE}\n{script}"))
         .current_dir(dir)
-        .output()
+        .output_in_time()
         .expect("run stock Durus");
     let talk = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "stock Durus failed:\n{talk}\nin\n{script}");
@@ -364,7 +365,7 @@ fn other_durus_formats_are_recognized_imported_and_exported() {
     let dir = TempDir::new().unwrap();
     let packmaster = |args: &[&str]| {
         let mut command = Command::new(cluster_tests::binary::packmaster());
-        let output = command.arg("shelf").args(args).current_dir(dir.path()).output();
+        let output = command.arg("shelf").args(args).current_dir(dir.path()).output_in_time();
         output.expect("run packmaster")
     };
     let ports = Ports::reserve();

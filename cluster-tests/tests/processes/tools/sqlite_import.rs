@@ -2,9 +2,10 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::{Command, Output, Stdio};
+use std::process::{Command, Output};
 
 use cluster_tests::binary::packmaster;
+use cluster_tests::child::Limited;
 use cluster_tests::permit;
 use cluster_tests::stock;
 use tempfile::TempDir;
@@ -44,7 +45,7 @@ fn python(dir: &Path, script: &str) -> Output {
     permit::take();
     let mut python = Command::new(stock::python());
     python.arg("-c").arg(format!("{STORAGE}{script}")).arg(packmaster()).current_dir(dir);
-    let output = python.stdin(Stdio::null()).output().unwrap();
+    let output = python.output_in_time().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     output
 }
