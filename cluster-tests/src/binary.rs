@@ -30,6 +30,8 @@ const BUILD_LIMIT: Duration = Duration::from_secs(2 * 3600);
 /// If the build fails.
 pub fn packmaster() -> PathBuf {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
+    // Without stock Durus this process ends, which must happen before any test has started a node.
+    stock::python();
     let path = BINARY.get_or_init(|| match env::var_os("PACKMASTER_BIN") {
         Some(path) => PathBuf::from(path),
         None => build(&stock::workspace(), |command| command.arg("--offline"))

@@ -3,33 +3,33 @@
 //! Both are made once, below the target directory, and all test processes share them. The first process builds them in
 //! a temporary directory under a lock and then renames it, so that an incomplete environment is never visible.
 
+mod install;
+
 use std::env;
 use std::fs::{self, File, OpenOptions};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{self, Child, Command, Stdio};
 use std::sync::OnceLock;
-use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 
+use crate::child::{Limited, Running};
 use crate::client::Client;
+use crate::fixture::print;
+use crate::wait;
 
 const VERSION: &str = "4.3";
 
 /// The Python interpreter that can import durus 4.3.
 ///
-/// # Panics
-/// If the environment cannot be made, because python3, its venv module or a package index is missing.
+/// If python3, its venv module or a package index is missing, this prints the remedy and ends the process.
 pub fn python() -> PathBuf {
     home().join("venv/bin/python")
 }
 
 /// The unpacked source distribution; its tests are in `test`.
-///
-/// # Panics
-/// As [`python`].
 pub fn source() -> PathBuf {
     home().join("source")
 }
@@ -45,10 +45,10 @@ pub struct Old {
 /// An earlier version of Durus from PyPI.
 ///
 /// # Panics
-/// As [`python`].
+/// If it cannot be downloaded.
 pub fn old(version: &str) -> Old {
     let path = made(&format!("stock-durus-{version}"), |dir| {
-        unpack(&python(), version, &dir.join("durus"))
+        install::unpack(&python(), version, &dir.join("durus"))
     });
     let path = path.unwrap_or_else(|error| panic!("no Durus {version}: {error:#}"));
     // Python 2.7, if this user has installed one with pyenv.
@@ -64,7 +64,7 @@ pub fn old(version: &str) -> Old {
 /// A stock storage server, which is killed when dropped.
 pub struct Server {
     pub address: SocketAddr,
-    child: Child,
+    child: Running,
 }
 
 impl Server {
@@ -78,24 +78,20 @@ impl Server {
         let mut command = command(file);
         command.arg(format!("--port={port}"));
         change(&mut command);
-        let child = command.spawn().expect("start a stock server");
-        let mut server = Server { address: SocketAddr::from(([127, 0, 0, 1], port)), child };
-        let deadline = Instant::now() + Duration::from_secs(20);
-        // Connecting waits for the server's greeting. Another program that has taken the port would not send it.
-        while Client::connect(server.address).is_err() {
-            let ended = server.child.try_wait().expect("query the server's process");
+        let mut child = Running::start(&mut command);
+        let address = SocketAddr::from(([127, 0, 0, 1], port));
+        wait::until("the stock server to answer", || {
+            let ended = child.try_wait().expect("query the server's process");
             assert_eq!(
                 ended, None,
                 "the stock server has ended: does another program use port {port}?"
             );
-            assert!(Instant::now() < deadline, "the stock server does not answer");
-            sleep(Duration::from_millis(20));
-        }
-        server
+            // Connecting waits for the server's greeting, which another program on that port would not send.
+            Client::connect(address).ok()
+        });
+        Server { address, child }
     }
-}
 
-impl Server {
     /// Whether the server's process ends by itself within this time.
     pub fn ends_within(&mut self, patience: Duration) -> bool {
         ends_within(&mut self.child, patience)
@@ -113,24 +109,7 @@ pub fn command(file: &Path) -> Command {
 
 /// Whether a process ends by itself within this time.
 pub fn ends_within(child: &mut Child, patience: Duration) -> bool {
-    let deadline = Instant::now() + patience;
-    loop {
-        if child.try_wait().expect("query a process").is_some() {
-            return true;
-        }
-        if Instant::now() > deadline {
-            return false;
-        }
-        sleep(Duration::from_millis(20));
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        // The process may have ended already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
+    wait::within(patience, || child.try_wait().expect("query a process")).is_some()
 }
 
 /// Cargo's target directory, where tests also put what they build.
@@ -164,12 +143,12 @@ pub fn lock(name: &str) -> Result<File> {
 
 fn home() -> &'static Path {
     static HOME: OnceLock<PathBuf> = OnceLock::new();
-    HOME.get_or_init(|| match made(&format!("stock-durus-{VERSION}"), build) {
-        Ok(dir) => dir,
-        Err(error) => panic!(
-            "cannot install stock Durus {VERSION}: {error:#}\nThis needs python3 with its venv module (on Debian: \
-             apt install python3-venv) and a package index that pip can reach."
-        ),
+    HOME.get_or_init(|| {
+        install::find_or_install().unwrap_or_else(|error| {
+            // After a panic, every other test would try the installation again, and fail for the same reason.
+            print(&format!("\nerror: the tests cannot install stock Durus {VERSION}: {error:#}"));
+            process::exit(1)
+        })
     })
 }
 
@@ -192,19 +171,6 @@ pub fn made(name: &str, build: impl FnOnce(&Path) -> Result<()>) -> Result<PathB
     Ok(place)
 }
 
-fn build(dir: &Path) -> Result<()> {
-    let venv = dir.join("venv");
-    run(Command::new("python3").args(["-m", "venv"]).arg(&venv))?;
-    let python = venv.join("bin/python");
-    run(pip(&python).args(["install", &format!("durus=={VERSION}")]))?;
-    unpack(&python, VERSION, &dir.join("source"))?;
-    ensure!(
-        dir.join("source/test/utest_client_storage.py").exists(),
-        "the source distribution has no test/utest_client_storage.py"
-    );
-    run(Command::new(&python).args(["-c", "import durus.client_storage"]))
-}
-
 /// pip in the environment of this interpreter.
 pub fn pip(python: &Path) -> Command {
     let mut command = Command::new(python);
@@ -212,40 +178,21 @@ pub fn pip(python: &Path) -> Command {
     command
 }
 
-/// Unpacks the source distribution of `version` into the new directory `to`.
-fn unpack(python: &Path, version: &str, to: &Path) -> Result<()> {
-    let download = to.with_extension("download");
-    run(pip(python)
-        .args(["download", "--no-deps", "--no-binary", ":all:", &format!("durus=={version}"), "-d"])
-        .arg(&download))?;
-    let (archive, unpacked) = (only_entry(&download)?, to.with_extension("unpacked"));
-    run(Command::new(python).args(["-m", "tarfile", "-e"]).arg(&archive).arg(&unpacked))?;
-    fs::rename(only_entry(&unpacked)?, to).context("place the source")?;
-    fs::remove_dir_all(&download).and_then(|()| fs::remove_dir(&unpacked)).context("clean up")
-}
-
-fn only_entry(dir: &Path) -> Result<PathBuf> {
-    let entries = fs::read_dir(dir).with_context(|| format!("list {}", dir.display()))?;
-    let paths: Vec<PathBuf> =
-        entries.map(|entry| Ok(entry?.path())).collect::<Result<_, std::io::Error>>()?;
-    match paths.as_slice() {
-        [path] => Ok(path.clone()),
-        _ => bail!("{} should have one entry and has {}", dir.display(), paths.len()),
-    }
-}
-
 /// Runs a command to its end. The error has its output.
 pub fn run(command: &mut Command) -> Result<()> {
+    output_of(command).map(drop)
+}
+
+/// Does the same, and returns the standard output.
+fn output_of(command: &mut Command) -> Result<String> {
     // A virtual environment from which the tests were started must not affect this one.
     let command =
         command.env_remove("VIRTUAL_ENV").env_remove("PYTHONPATH").env_remove("PYTHONHOME");
-    let output = command.output().with_context(|| format!("start {command:?}"))?;
-    ensure!(
-        output.status.success(),
-        "{command:?} failed, {}:\n{}{}",
-        output.status,
-        String::from_utf8_lossy(&output.stdout),
-        String::from_utf8_lossy(&output.stderr)
-    );
-    Ok(())
+    let program = command.get_program().display().to_string();
+    let output =
+        command.output_within(wait::LONG_LIMIT).with_context(|| format!("run {program}"))?;
+    let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{command:?} failed, {}:\n{stdout}{stderr}", output.status);
+    Ok(stdout)
 }
