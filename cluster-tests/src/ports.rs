@@ -1,11 +1,12 @@
 //! Blocks of ports on 127.0.0.1 that no other test on this machine uses at the same time.
 //!
-//! A locked file in the machine's temporary directory reserves a block, so tests of different worktrees and processes
-//! do not collide. All blocks lie below the range from which the kernel takes ports for outgoing connections. So no
-//! client's own port can occupy the port of a node that is about to restart.
+//! An abstract Unix socket reserves a block, so tests of different users, worktrees and processes do not collide. All
+//! blocks lie below the range from which the kernel takes ports for outgoing connections. So no client's own port can
+//! occupy the port of a node that is about to restart.
 
-use std::fs::{self, File, OpenOptions};
 use std::net::{Ipv4Addr, SocketAddrV4};
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, socket_with, sockopt};
@@ -19,7 +20,7 @@ const BLOCKS: u16 = 600;
 /// A reserved block, which is released when dropped.
 pub struct Ports {
     first: u16,
-    _lock: File,
+    _lock: PortLock,
 }
 
 impl Ports {
@@ -28,21 +29,15 @@ impl Ports {
     /// # Panics
     /// If there is none.
     pub fn reserve() -> Ports {
-        let dir = std::env::temp_dir().join("packmaster-test-ports");
-        fs::create_dir_all(&dir).expect("make the directory of port locks");
         // A block rests after its use, so that a late client of one test does not reach a node of the next.
         static RESERVED: AtomicU32 = AtomicU32::new(0);
         let nth = std::process::id() + RESERVED.fetch_add(1, Ordering::Relaxed);
         let start = (nth % u32::from(BLOCKS)) as u16;
         for block in (0..BLOCKS).map(|i| (start + i) % BLOCKS) {
-            let path = dir.join(format!("{block}.lock"));
-            let lock = OpenOptions::new().create(true).truncate(false).write(true).open(&path);
-            let Ok(lock) = lock else { continue };
-            if lock.try_lock().is_err() {
-                continue;
-            }
             let first = FIRST + block * BLOCK;
-            if (first..first + BLOCK).all(is_free) {
+            if let Some(lock) = PortLock::take(first)
+                && (first..first + BLOCK).all(is_free)
+            {
                 return Ports { first, _lock: lock };
             }
         }
@@ -53,6 +48,20 @@ impl Ports {
     pub fn port(&self, index: u16) -> u16 {
         assert!(index < BLOCK, "a block has {BLOCK} ports, so there is no port {index}");
         self.first + index
+    }
+}
+
+/// Keeps other tests from the ports that begin at one number, until it is dropped.
+pub struct PortLock {
+    _socket: UnixDatagram,
+}
+
+impl PortLock {
+    /// None if another test has the lock. A lock file would outlive its process, and shut out other users.
+    pub fn take(first: u16) -> Option<PortLock> {
+        let name = SocketAddr::from_abstract_name(format!("cluster-tests-ports-{first}"));
+        let socket = UnixDatagram::bind_addr(&name.expect("the name is short")).ok()?;
+        Some(PortLock { _socket: socket })
     }
 }
 

@@ -11,6 +11,7 @@ use std::process::{ChildStdin, Command, Stdio};
 use cluster_tests::binary::packmaster;
 use cluster_tests::child::{Limited, Running};
 use cluster_tests::cluster::STEADY_SILENCE;
+use cluster_tests::ports::PortLock;
 use cluster_tests::status::Status;
 use cluster_tests::stock;
 use cluster_tests::wait;
@@ -98,7 +99,7 @@ struct Machines {
     inputs: Vec<ChildStdin>,
     servers: usize,
     dir: TempDir,
-    _ports: File,
+    _ports: PortLock,
 }
 
 impl Machines {

@@ -1,7 +1,6 @@
 //! `packmaster playground`: it starts a cluster, clients write, a killed node is restarted, SIGTERM ends every process,
 //! and ports that are in use are reported before anything starts. `--chaos` has real faults, and notices a lost commit.
 
-use std::fs::File;
 use std::io::{BufRead, BufReader};
 
 use std::path::Path;
@@ -10,7 +9,7 @@ use std::process::{Command, Output, Stdio};
 use cluster_tests::binary::packmaster;
 use cluster_tests::child::{Limited, Pipe, Running};
 use cluster_tests::permit;
-use cluster_tests::ports::is_free;
+use cluster_tests::ports::{PortLock, is_free};
 use cluster_tests::python::{self, Workload};
 use cluster_tests::status::Status;
 use cluster_tests::wait;
@@ -23,18 +22,18 @@ use crate::support::common::python;
 /// Bases to try. A playground takes three ports each at the base, 1000 above it and 2000 above it.
 const BASES: std::ops::Range<u16> = 8000..8900;
 
-/// A base that no other test uses, and the lock file that reserves it while the test runs.
-pub(crate) fn reserve_base() -> (u16, File) {
+/// A base that no other test uses, and the lock that reserves it while the test runs.
+pub(crate) fn reserve_base() -> (u16, PortLock) {
     // All processes use the same bases, three ports apart, so that a lock covers all ports of its base.
     let mut bases = Vec::from_iter(BASES.step_by(3));
     let start = std::process::id() as usize % bases.len();
     bases.rotate_left(start);
     for base in bases {
-        let path = std::env::temp_dir().join(format!("packmaster-test-playground-{base}.lock"));
-        let lock = File::create(path).expect("create a lock file");
         let all = || [0, 1000, 2000].into_iter().flat_map(|kind| (0..3).map(move |i| kind + i));
         let free = |offset| is_free(base + offset);
-        if lock.try_lock().is_ok() && all().all(free) {
+        if let Some(lock) = PortLock::take(base)
+            && all().all(free)
+        {
             return (base, lock);
         }
     }
@@ -174,6 +173,16 @@ fn verify_files(nodes: &[Value]) {
         assert!(verify.status.success(), "{verify:?}");
     }
     assert!(bases.windows(2).all(|pair| pair[0] == pair[1]), "{bases:?}");
+}
+
+#[test]
+fn every_suggested_command_works_straight_after_the_start() {
+    let (base, _lock) = reserve_base();
+    let program = packmaster();
+    let program = program.to_str().expect("a path in UTF-8");
+    let commands =
+        python::run("visit.py", &[program, "playground", "--port-base", &base.to_string()]);
+    assert_eq!(commands.as_array().map(Vec::len), Some(6));
 }
 
 #[test]
