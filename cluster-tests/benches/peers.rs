@@ -4,13 +4,13 @@
 //! It installs ZEO and RelStorage from PyPI, and uses PostgreSQL if that is installed. Printed are the median of the
 //! requests per second, and the median of the ratio to packmaster in the same round. The last line is JSON.
 
+use cluster_tests::invited::InvitedCluster;
 use cluster_tests::journal::median;
 use cluster_tests::ports::Ports;
 use cluster_tests::{python, stock};
 use serde::Deserialize;
 use serde_json::json;
 
-use crate::support::invited::InvitedCluster;
 use crate::support::{Options, WORK_LIMIT};
 
 const ROUNDS: usize = 5;

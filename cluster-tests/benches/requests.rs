@@ -12,6 +12,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use cluster_tests::cluster::{Builder, Cluster};
+use cluster_tests::invited::InvitedCluster;
 use cluster_tests::journal::median;
 use cluster_tests::lines::{Lines, Way};
 use cluster_tests::ports::Ports;
@@ -20,7 +21,6 @@ use cluster_tests::{python, stock};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::support::invited::InvitedCluster;
 use crate::support::turns::in_turns;
 use crate::support::{Options, WORK_LIMIT};
 

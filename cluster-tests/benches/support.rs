@@ -4,7 +4,6 @@ pub mod beside;
 pub mod driver;
 pub mod etcd;
 pub mod floor;
-pub mod invited;
 pub mod large;
 pub mod page;
 pub mod pause;

@@ -13,9 +13,9 @@ use std::time::{Duration, Instant};
 use std::{array, fs};
 
 use cluster_tests::client::{Client, Committed, Loaded};
+use cluster_tests::invited::InvitedCluster;
 use cluster_tests::stock;
 
-use crate::support::invited::InvitedCluster;
 use crate::support::{Options, etcd, large};
 
 pub const PARTS: &[&str] = &["packs", "idle"];
@@ -91,7 +91,7 @@ fn packs(program: &Path, first_build: &Path, file: &Path) -> [f64; 10] {
         [1, 2].map(|node| beside_commits(cluster.proxy, || cluster.join(node)));
     let three = pack(&cluster);
     let [(rebase, rebase_ms), (_, apart_ms)] = [None, Some(apart.path())].map(|parent| {
-        cluster.stop_last_node();
+        cluster.kill(2);
         parent.inspect(|parent| cluster.move_node(2, parent));
         pack(&cluster);
         // The other nodes remove an old file first.

@@ -17,6 +17,7 @@ pub mod damage;
 pub mod disks;
 pub mod fixture;
 pub mod fuzzing;
+pub mod invited;
 pub mod journal;
 pub mod lines;
 pub mod load;
@@ -27,6 +28,7 @@ pub mod proxy;
 pub mod python;
 pub mod status;
 pub mod stock;
+pub mod stock_client;
 pub mod usage;
 pub mod wait;
 

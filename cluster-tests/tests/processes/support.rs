@@ -4,4 +4,3 @@ pub mod common;
 pub mod harness;
 pub mod s3;
 pub mod standby;
-pub mod stock_client;

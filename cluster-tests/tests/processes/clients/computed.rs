@@ -3,9 +3,9 @@
 use cluster_tests::client::{Client, Committed, record};
 use cluster_tests::cluster::Cluster;
 use cluster_tests::proxy::Proxy;
+use cluster_tests::stock_client::StockClient;
 
 use crate::copies::restore::{restore, seq};
-use crate::support::stock_client::StockClient;
 
 /// `Total` is a subclass with a name of its own.
 const CREATE: &str = "root['price'], root['orders'], root['total'] = Dict(n=1), Dict(n=0), Total()";

@@ -2,8 +2,7 @@
 
 use cluster_tests::cluster::Builder;
 use cluster_tests::proxy::Proxy;
-
-use crate::support::stock_client::StockClient;
+use cluster_tests::stock_client::StockClient;
 
 #[test]
 fn a_walk_misses_few_objects_and_sees_what_has_changed_since_they_were_fetched() {

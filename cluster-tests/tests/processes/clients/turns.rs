@@ -3,11 +3,10 @@
 use cluster_tests::client::{Client, Committed, Loaded, commit_data, record};
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::proxy::Proxy;
+use cluster_tests::stock_client::StockClient;
 use cluster_tests::wait::LONG_LIMIT;
 use cluster_tests::{permit, python};
 use serde_json::json;
-
-use crate::support::stock_client::StockClient;
 
 #[test]
 fn the_only_node_refuses_no_commit_for_an_object_that_it_has_not_used() {

@@ -5,11 +5,11 @@ use std::path::PathBuf;
 
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::disks::SmallDisk;
+use cluster_tests::stock_client::StockClient;
 
 use crate::copies::own_archive::{archived, set, wait_archive};
 use crate::faults::real_faults::small_disks;
 use crate::support::standby::{Standby, put};
-use crate::support::stock_client::StockClient;
 
 const ARCHIVE: &str = "store/shop";
 

@@ -6,6 +6,7 @@ use std::process::Command;
 use cluster_tests::binary::packmaster;
 use cluster_tests::client::Busy;
 use cluster_tests::cluster::{Builder, Cluster};
+use cluster_tests::stock_client::StockClient;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde_json::Value;
 
@@ -14,7 +15,6 @@ use crate::copies::restore::{restore, seq};
 use crate::copies::way_back::backup_of_generation_2;
 use crate::support::s3::S3;
 use crate::support::standby::{Standby, flip, put};
-use crate::support::stock_client::StockClient;
 
 pub fn set(cluster: &Cluster, name: &str, value: &str) {
     cluster.ctl(&["config", "set", name, value]).done();

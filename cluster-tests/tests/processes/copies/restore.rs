@@ -2,10 +2,10 @@
 
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::proxy::Proxy;
+use cluster_tests::stock_client::StockClient;
 use serde_json::{Value, json};
 
 use crate::support::standby::{Standby, put};
-use crate::support::stock_client::StockClient;
 
 /// The number of the last commit.
 pub fn seq(cluster: &Cluster) -> String {

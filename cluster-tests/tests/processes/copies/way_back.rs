@@ -7,6 +7,7 @@ use std::process::Stdio;
 
 use cluster_tests::child::{Limited, Running};
 use cluster_tests::cluster::{Builder, Cluster};
+use cluster_tests::stock_client::StockClient;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::copies::own_archive::{archived, set};
@@ -14,7 +15,6 @@ use crate::copies::restore::{restore, seq};
 use crate::faults::real_faults::small_disks;
 use crate::support::common::python;
 use crate::support::standby::{Standby, flip, put};
-use crate::support::stock_client::StockClient;
 
 fn n(cluster: &Cluster) -> String {
     StockClient::connect(cluster.nodes[0].durus).run("result = root['n']")

@@ -8,11 +8,11 @@ use std::time::SystemTime;
 use cluster_tests::binary::packmaster;
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::fixture::print;
+use cluster_tests::stock_client::StockClient;
 
 use crate::copies::own_archive::{archived, set, wait_archive};
 use crate::copies::restore::{restore, seq};
 use crate::support::standby::{Standby, put};
-use crate::support::stock_client::StockClient;
 
 const YEAR_S: i64 = 365 * 86_400;
 

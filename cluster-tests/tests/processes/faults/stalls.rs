@@ -11,8 +11,7 @@ use cluster_tests::cluster::{Builder, Cluster, command_on};
 use cluster_tests::fixture::print;
 use cluster_tests::net::Net;
 use cluster_tests::proxy::Proxy;
-
-use crate::support::stock_client::StockClient;
+use cluster_tests::stock_client::StockClient;
 
 /// A change that does not fit into one packet, however it is compressed.
 const STORE_LARGE: &str = "import os; root['large'] = Dict(n=os.urandom(3000))";

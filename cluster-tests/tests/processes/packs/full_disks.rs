@@ -6,10 +6,10 @@ use cluster_tests::client::Client;
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::proxy::Proxy;
 use cluster_tests::stock;
+use cluster_tests::stock_client::StockClient;
 
 use crate::faults::real_faults::small_disks;
 use crate::support::common::python;
-use crate::support::stock_client::StockClient;
 
 const DISK_MIB: u32 = 64;
 const SMALL_COMMIT: &str = "c.abort(); root['n'] = 2; c.commit()";

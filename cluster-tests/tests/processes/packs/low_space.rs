@@ -3,13 +3,13 @@
 use cluster_tests::binary::{RELEASE_0_4, release};
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::fixture::print;
+use cluster_tests::stock_client::StockClient;
 use packmaster::admin::model::Status;
 use packmaster_core::admin::problems::Problem;
 use serde_json::Value;
 
 use crate::copies::own_archive::{archived, set};
 use crate::faults::real_faults::small_disks;
-use crate::support::stock_client::StockClient;
 
 const DISK_MIB: u32 = 64;
 const SETTING: &str = "pack.on_low_space";

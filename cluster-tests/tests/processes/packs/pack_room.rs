@@ -4,6 +4,7 @@ use std::fs;
 
 use cluster_tests::client::{Client, Committed, record};
 use cluster_tests::cluster::{Builder, Cluster};
+use cluster_tests::stock_client::StockClient;
 use cluster_tests::wait::LONG_LIMIT;
 use packmaster::admin::model::Status;
 
@@ -12,7 +13,6 @@ use crate::packs::low_space::{
     packs_started, store, wait_generation, wait_no_problem, wait_problem,
 };
 use crate::packs::real_file_systems::on_ext4_and_xfs;
-use crate::support::stock_client::StockClient;
 
 const MIB: u64 = 1 << 20;
 /// The guide's size of a disk for 8 MiB of live data.

@@ -10,12 +10,12 @@ use cluster_tests::child::{Limited, Running};
 use cluster_tests::client::Client;
 use cluster_tests::cluster::{Builder, Cluster, command_on};
 use cluster_tests::disks::{AS_SERVICE_USER, FileSystem, SERVICE_USER};
+use cluster_tests::stock_client::StockClient;
 
 use crate::packs::full_disks::{
     check_one_full_disk, check_only_reads, check_reads_failovers_and_restarts, fill_all,
     wait_until_refused,
 };
-use crate::support::stock_client::StockClient;
 
 const DISK_MIB: u32 = 64;
 

@@ -4,9 +4,9 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::SocketAddr;
 use std::process::Stdio;
 
-use cluster_tests::child::{Pipe, Running};
-use cluster_tests::cluster::command_on;
-use cluster_tests::stock;
+use crate::child::{Pipe, Running};
+use crate::cluster::command_on;
+use crate::stock;
 
 const SCRIPT: &str = "\
 import sys
