@@ -8,19 +8,24 @@ default:
 check:
     cargo fmt --all --check
     cargo clippy --workspace --all-targets -- -D warnings
+    cargo clippy --workspace --test '*' -- -D warnings
     .ci/lint
 
 # unit tests
-quick:
+unit:
     cargo test --workspace --lib
 
-# all tests but the long run
+# the quick suite
 test:
     cargo test --workspace
 
+# the quick and the thorough suite
+thorough:
+    cargo test --workspace --lib --test '*'
+
 # the long run
 long:
-    cargo test --workspace -- --ignored long_run_
+    cargo test --workspace --lib --test '*' -- --ignored long_run_
 
 # one seed of the simulator, with its report
 seed number:

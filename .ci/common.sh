@@ -6,8 +6,8 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit
 CARGO_TARGET_DIR=$(realpath -m "${CARGO_TARGET_DIR:-${XDG_CACHE_HOME:-$HOME/.cache}/packmaster-ci}")
 export CARGO_TARGET_DIR
 mkdir -p "$CARGO_TARGET_DIR"
-# Nothing here is built a second time after a change.
-export CARGO_INCREMENTAL=0
+# On a CI service, nothing is built a second time after a change.
+export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0}
 
 step() { printf '%s  %s\n' "$(date +%H:%M:%S)" "$*"; }
 
@@ -47,8 +47,10 @@ need_programs() {
     [ "${#missing[@]}" = 0 ] || install_packages "${missing[@]}"
 }
 
+# With the headers, Durus gets its C extension, as it does for most users.
 need_python() {
-    python3 -c 'import venv, ensurepip' 2>/dev/null || install_packages python3 python3-venv
+    python3 -c 'import venv, ensurepip, sysconfig; open(sysconfig.get_path("include") + "/Python.h")' 2>/dev/null ||
+        install_packages python3 python3-venv python3-dev
 }
 
 # What the tests with real processes start.
@@ -59,24 +61,30 @@ need_test_tools() {
     [ -e /dev/net/tun ] || as_root modprobe tun 2>/dev/null || true
 }
 
-# Runs `cargo test` with these arguments. It also fails if no test ran, or if one was skipped without a reason.
+# Runs `cargo test` with these arguments. Only the tests in .ci/skips may be skipped.
 cargo_test() {
-    local log
     # The tests build the whole workspace offline, and `-p` would download only the libraries of one package.
     cargo fetch --quiet --locked
+    run_tests .ci/skips cargo test "$@"
+}
+
+# Usage: run_tests SKIPS COMMAND... It also fails if no test ran, or if one was skipped that is not in the file SKIPS.
+run_tests() {
+    local log skips=$1
+    shift
     log=$(mktemp -p "$CARGO_TARGET_DIR" tests.XXXXXX.log)
-    if ! cargo test "$@" 2>&1 | tee "$log"; then
+    if ! "$@" 2>&1 | tee "$log"; then
         # A panic's message is followed by long logs of nodes, and CI services show only the end of the output.
         grep -a -A 6 "^thread '.* panicked at " "$log" | cut -c 1-400 >&2
         return 1
     fi
     if ! grep -aq '^test result: ok\. [1-9]' "$log"; then
-        echo "cargo test $* has run no test" >&2
+        echo "$* has run no test" >&2
         return 1
     fi
     # A test that cannot run on a machine says SKIPPED and passes.
-    if grep -ao 'SKIPPED: .*' "$log" | grep -vFf <(grep '^SKIPPED' .ci/skips); then
-        echo "the tests above were skipped, and .ci/skips does not list them" >&2
+    if grep -ao 'SKIPPED: .*' "$log" | grep -vFf <(grep '^SKIPPED' "$skips"); then
+        echo "the tests above were skipped, which this stage does not allow" >&2
         return 1
     fi
     rm "$log"

@@ -13,4 +13,4 @@ jobs:
   full:
     uses: ./.github/workflows/stages.yml
     with:
-      stages: '["simulator", "processes", "monitoring", "deployment", "packaging", "fuzz"]'
+      stages: '["simulator", "soak", "processes", "bare", "monitoring", "deployment", "packaging", "fuzz"]'

@@ -33,7 +33,7 @@ jobs:
           rustup toolchain install "$version" --profile minimal --component clippy,rustfmt
           rustup default "$version"
       - name: Install the keys with which debootstrap checks Debian
-        if: matrix.stage == 'deployment'
+        if: matrix.stage == 'deployment' || matrix.stage == 'bare'
         run: sudo apt-get update -qq && sudo apt-get install -y -qq debian-archive-keyring
       # As root, because the tests of real faults create network namespaces and mount small disks.
       # The tests keep their files in the target directory. Below /home, a default ACL would override their umask.
