@@ -1,7 +1,7 @@
 //! Models of live membership, searched: with all rules everything holds; with any rule off there is a counterexample.
 //!
-//! `cargo test -p packmaster-models -- --nocapture` prints the tables. Large scopes need `--ignored long_run_`, and the
-//! largest `--ignored larger_scopes`.
+//! `cargo test -p packmaster-models --test membership_models -- --nocapture` prints the tables. Large scopes need
+//! `--ignored long_run_`, and the largest `--ignored larger_scopes`.
 //! `PACKMASTER_MODEL_TRACES=1` prints each counterexample.
 
 use packmaster_models::data_voters::DataVoters;

@@ -1,8 +1,8 @@
 //! Exhaustive searches of the models: with all rules every property holds; without any single rule there is a
 //! counterexample.
 //!
-//! `cargo test -p packmaster-models -- --nocapture` prints the tables. Large scopes need `--ignored long_run_`, and the
-//! largest `--ignored larger_scopes`. `PACKMASTER_MODEL_TRACES=1` prints each
+//! `cargo test -p packmaster-models --test models -- --nocapture` prints the tables. Large scopes need
+//! `--ignored long_run_`, and the largest `--ignored larger_scopes`. `PACKMASTER_MODEL_TRACES=1` prints each
 //! counterexample.
 
 use packmaster_models::archiver::Archiver;
