@@ -11,7 +11,7 @@ use serde_json::Value;
 
 /// The prefix of a simulated administrator's name. The number of the request follows it.
 const NAME: &str = "asker ";
-/// Only this many requests of a run are checked, since a script may make hundreds to fill the Raft log.
+/// Only this many requests of a run are checked, since a story may make hundreds to fill the Raft log.
 const LOOKED_INTO_MAX: u64 = 100;
 /// The kinds of decision about planned work. Each such decision must refer to the latest earlier one.
 const PLANNED: [&str; 6] =

@@ -119,7 +119,7 @@ pub struct Client {
     pub reads_slowly: bool,
     /// The client changes this counter, and reads no other.
     pub only_counter: Option<usize>,
-    /// The plans given by a script. Such a client does nothing else, and stays connected in between.
+    /// The plans given by a story. Such a client does nothing else, and stays connected in between.
     directed: Option<VecDeque<Plan>>,
     /// The client finishes its current plan and then leaves.
     pub quiet: bool,
@@ -595,37 +595,37 @@ impl Client {
         next
     }
 
-    /// For scripts: adds an entry to a journal, then unlinks the last entry of that journal and keeps it in hand.
+    /// For stories: adds an entry to a journal, then unlinks the last entry of that journal and keeps it in hand.
     pub fn unlink(&mut self) {
         self.hand = None;
         let plans = [Plan::Journal { head: 0 }, Plan::Move { from: 0, to: 0 }];
         self.directed.get_or_insert_default().extend(plans);
     }
 
-    /// For scripts: commits a change of one counter.
+    /// For stories: commits a change of one counter.
     pub fn change(&mut self) {
         self.change_counter(0);
     }
 
-    /// For scripts: commits a change of this counter.
+    /// For stories: commits a change of this counter.
     pub fn change_counter(&mut self, counter: usize) {
         let plan = Plan::Count { a: counter, b: None, read: counter };
         self.directed.get_or_insert_default().push_back(plan);
     }
 
-    /// For scripts: links the entry in hand into another journal. Returns false if it has none in hand.
+    /// For stories: links the entry in hand into another journal. Returns false if it has none in hand.
     pub fn link_again(&mut self) -> bool {
         self.directed.get_or_insert_default().push_back(Plan::Move { from: 0, to: 1 });
         self.hand.is_some()
     }
 
-    /// For scripts: links the entry in hand into another journal, and does not load it.
+    /// For stories: links the entry in hand into another journal, and does not load it.
     pub fn link_unloaded(&mut self) {
         let plan = self.hand.take().map(|entry| Plan::Link { entry, to: 1 });
         self.directed.get_or_insert_default().extend(plan);
     }
 
-    /// For scripts: whether all plans were carried out or refused.
+    /// For stories: whether all plans were carried out or refused.
     pub fn plans_are_done(&self) -> bool {
         let none_left = self.directed.as_ref().is_none_or(|plans| plans.is_empty());
         none_left && self.plan.is_none() && self.is_idle() && self.todo.is_none()

@@ -40,6 +40,7 @@ use packmaster_core::storage::checked::CheckedDisk;
 use crate::disk::Medium;
 use crate::disk::crash::CrashOutcome;
 use crate::disk::watched::{SkippedSyncs, WatchedDisk};
+use crate::panic_message;
 
 /// No operation makes this many changes.
 const CHANGES_MAX: u32 = 100_000;
@@ -82,6 +83,13 @@ pub fn operations() -> Vec<Operation> {
     all.extend(index::operations());
     all.extend(replicas::operations());
     all
+}
+
+/// # Panics
+/// If no operation has this name.
+pub fn operation(name: &str) -> Operation {
+    let found = operations().into_iter().find(|operation| operation.name == name);
+    found.unwrap_or_else(|| panic!("there is no operation {name}"))
 }
 
 /// The number of cases that were enumerated for one operation.
@@ -270,9 +278,5 @@ fn crashed(operation: &Operation, point: u32, lies: &[usize]) -> Result<Run, Str
 }
 
 fn no_panic<T>(work: impl FnOnce() -> T) -> Result<T, String> {
-    catch_unwind(AssertUnwindSafe(work)).map_err(|panic| {
-        let text = panic.downcast_ref::<String>().cloned();
-        let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| text.to_string()));
-        format!("panic: {}", text.unwrap_or_default())
-    })
+    catch_unwind(AssertUnwindSafe(work)).map_err(|panic| format!("panic: {}", panic_message(panic)))
 }

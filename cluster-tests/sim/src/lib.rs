@@ -29,11 +29,13 @@ pub mod rng;
 pub mod trace;
 pub mod world;
 
+use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 pub use options::{Crowding, MissedChanges, Options, SlowJob, StallScenario};
 use trace::Trace;
 use world::World;
+pub use world::scenario;
 
 /// The result of a run.
 pub struct Report {
@@ -81,12 +83,11 @@ pub fn run(seed: u64, options: &Options) -> Report {
     let trace = Trace::new(options.echo);
     let mut world = World::new(seed, options, trace.clone());
     let result = catch_unwind(AssertUnwindSafe(|| world.run()));
-    let violation = result.err().map(|panic| {
-        panic
-            .downcast_ref::<String>()
-            .cloned()
-            .or_else(|| panic.downcast_ref::<&str>().map(|text| text.to_string()))
-            .unwrap_or_else(|| "a panic without a message".into())
-    });
-    world.report(seed, violation)
+    world.report(seed, result.err().map(panic_message))
+}
+
+fn panic_message(panic: Box<dyn Any + Send>) -> String {
+    let text = panic.downcast_ref::<String>().cloned();
+    let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| text.to_string()));
+    text.unwrap_or_else(|| "a panic without a message".into())
 }

@@ -16,6 +16,7 @@ mod decisions;
 mod disks;
 mod events;
 mod filling;
+mod first_files;
 mod full_disks;
 mod host;
 mod idle;
@@ -39,7 +40,7 @@ mod rescue;
 mod restores;
 mod rollback;
 mod rounds;
-pub mod script;
+pub mod scenario;
 mod siege;
 mod slow;
 mod slow_jobs;
@@ -134,8 +135,6 @@ pub struct World {
     /// Most files were damaged. No further damage is done until all are repaired.
     fragile: bool,
     priorities: Vec<i64>,
-    /// The configuration says that this node may never be master.
-    never_master: Option<usize>,
     keep_generations: u32,
     /// Size of the blocks in which bases are fetched, which is small here.
     block_bytes: u64,
@@ -172,7 +171,8 @@ pub struct World {
     faults: Counts,
     sometimes: Counts,
     events: u64,
-    script: Option<script::ScriptRunState>,
+    /// Present if the run follows a story.
+    scenario: Option<scenario::Hooks>,
     /// The last request for a status, and the members that it has shown.
     status_asked: Option<u64>,
     members: Option<BTreeSet<String>>,
@@ -181,14 +181,6 @@ pub struct World {
     /// The client whose slowest commit is measured in `slowest_us`.
     watched: Option<usize>,
     slowest_us: u64,
-}
-
-/// The first file of the node that brings its own: a plain Durus file, or a copy of another cluster's file.
-fn first_file(seed: u64) -> Vec<u8> {
-    match seed / 5 % 3 {
-        0 => script::file_of_a_cluster(2, &[1, 6]),
-        _ => script::plain_file(2),
-    }
 }
 
 impl World {
@@ -291,14 +283,13 @@ impl World {
             soundness: Default::default(),
             fragile: false,
             priorities,
-            never_master: None,
             keep_generations,
             block_bytes: if options.crowding.is_some() { 64 << 10 } else { 64 << (seed % 4) },
             record_cache_bytes: [0, 1 << 20, 1 << 10][(seed % 3) as usize],
             short_pieces: seed.is_multiple_of(3) && options.crowding.is_none(),
             asked_commits: BTreeMap::new(),
             payload: (options.differing_files || seed % 5 == 4)
-                .then(|| (seed as usize / 5 % options.data_nodes(), first_file(seed))),
+                .then(|| (seed as usize / 5 % options.data_nodes(), first_files::first_file(seed))),
             small_commit_max: match options.physics {
                 Some(_) => SMALL_COMMIT_BYTES_MAX / SCALE,
                 None => [0, 250, SMALL_COMMIT_BYTES_MAX][(seed % 8).min(2) as usize],
@@ -317,7 +308,7 @@ impl World {
             faults: Counts::new(),
             sometimes: Counts::new(),
             events: 0,
-            script: None,
+            scenario: None,
             balancer: None,
             watched: None,
             slowest_us: 0,
@@ -471,23 +462,29 @@ impl World {
 
     /// Handles events until the time `end_us` or until `done`. Returns whether it was done.
     fn until(&mut self, end_us: u64, mut done: impl FnMut(&mut World) -> bool) -> bool {
-        loop {
-            let Some((&(at, _), _)) = self.queue.first_key_value() else { return done(self) };
-            if at > end_us {
-                self.now = end_us;
-                return done(self);
-            }
-            let ((at, _), event) = self.queue.pop_first().expect("the queue is not empty");
-            self.now = at;
-            self.trace.set_now(at);
-            self.book.now_us = at;
-            self.handle(event);
-            self.events += 1;
-            assert!(self.events < EVENTS_MAX, "violated Liveness: the cluster never becomes idle");
+        while self.handle_next(end_us) {
             if done(self) {
                 return true;
             }
         }
+        done(self)
+    }
+
+    /// Handles the next event. Returns false if there is none until the time `end_us`.
+    fn handle_next(&mut self, end_us: u64) -> bool {
+        let Some((&(at, _), _)) = self.queue.first_key_value() else { return false };
+        if at > end_us {
+            self.now = end_us;
+            return false;
+        }
+        let ((at, _), event) = self.queue.pop_first().expect("the queue is not empty");
+        self.now = at;
+        self.trace.set_now(at);
+        self.book.now_us = at;
+        self.handle(event);
+        self.events += 1;
+        assert!(self.events < EVENTS_MAX, "violated Liveness: the cluster never becomes idle");
+        true
     }
 
     /// The node and the process that an event is for.

@@ -2,19 +2,24 @@
 //! prints the tables: `cargo test --workspace --test crash_enumeration -- --nocapture`, and with `--ignored long_run_`
 //! those of the clusters.
 
+#[path = "stories/crashes.rs"]
+mod crashes;
+
 use std::sync::Arc;
 
 use packmaster_core::storage::synced::SyncedPosition;
 use packmaster_core::storage::{Disk, synced};
 use packmaster_core::types::Generation;
 use packmaster_sim::crash::assertions::{self, ALL, threads};
-use packmaster_sim::crash::cluster::{CrashOutcomeSelection, OTHER_FATES, SCRIPTS};
+use packmaster_sim::crash::cluster::{CrashOutcomeSelection, CrashStory, OTHER_FATES, USUAL_FATES};
 use packmaster_sim::crash::content::{DataFileFixture, LARGE, put_current, start_node};
 use packmaster_sim::crash::{cluster, operations};
 use packmaster_sim::disk::Medium;
 use packmaster_sim::disk::crash::CrashOutcome;
 use packmaster_sim::disk::watched::{SkippedSyncs, WatchedDisk};
-use packmaster_sim::world::script;
+use packmaster_sim::scenario::Setup;
+
+use self::crashes::STORIES;
 
 /// A start rewrites the data file from the offset that is noted as synced. Without a note it rewrites all of it, and
 /// after a clean stop nothing.
@@ -117,22 +122,22 @@ fn skipped_syncs_are_noticed() {
 }
 
 fn clusters(fates: &[CrashOutcome], tried: CrashOutcomeSelection) {
-    let tallies = cluster::enumerate(fates, tried, threads());
-    println!("{:<55} {:>18} {:>6} {:>6} {:>8}", "script", "changes by node", "runs", "moot", "s");
+    let tallies = cluster::enumerate(STORIES, fates, tried, threads());
+    println!("{:<55} {:>18} {:>6} {:>6} {:>8}", "story", "changes by node", "runs", "moot", "s");
     let mut resumed = 0;
     let mut failed = Vec::new();
     let (mut runs, mut moot, mut millis) = (0, 0, 0);
-    for (script, tally) in SCRIPTS.iter().zip(tallies) {
+    for (story, tally) in STORIES.iter().zip(tallies) {
         match tally {
             Ok(tally) => {
                 let changes = format!("{:?}", tally.changes);
                 let seconds = tally.millis as f64 / 1000.0;
                 let (ran, nothing) = (tally.runs, tally.moot);
-                println!("{:<55} {changes:>18} {ran:>6} {nothing:>6} {seconds:>8.1}", script.name);
+                println!("{:<55} {changes:>18} {ran:>6} {nothing:>6} {seconds:>8.1}", story.name);
                 resumed += tally.resumed;
                 (runs, moot, millis) = (runs + ran, moot + nothing, millis + tally.millis);
             }
-            Err(why) => failed.push(format!("{}: {why}", script.name)),
+            Err(why) => failed.push(format!("{}: {why}", story.name)),
         }
     }
     let seconds = millis as f64 / 1000.0;
@@ -142,18 +147,16 @@ fn clusters(fates: &[CrashOutcome], tried: CrashOutcomeSelection) {
     assert!(resumed > 0, "no crash happened during a fetch");
 }
 
-/// Shows that the checkers work for the scripts too. On disks that only claim to have synced a file, a node
+/// Shows that the checkers work for the stories too. On disks that only claim to have synced a file, a node
 /// acknowledges a commit or reports a position that is not on its disk.
 #[test]
 fn skipped_syncs_in_a_cluster_are_noticed() {
-    for script in SCRIPTS {
-        let violation = script::run_on_disks_that_lie(script, 0).violation.expect(script.name);
-        println!("{}: {}", script.name, violation.lines().next().unwrap_or_default());
-        assert!(violation.starts_with("violated"), "{}: {violation}", script.name);
+    for CrashStory { name, story } in STORIES {
+        let violation = Setup::new(0).with_lying_disks().run(*story).report.violation.expect(name);
+        println!("{name}: {}", violation.lines().next().unwrap_or_default());
+        assert!(violation.starts_with("violated"), "{name}: {violation}");
     }
 }
-
-const USUAL_FATES: [CrashOutcome; 2] = [CrashOutcome::Kill, CrashOutcome::LoseAll];
 
 /// Each node crashes before each change of its disk, by a kill or by a power failure.
 #[test]

@@ -1,33 +1,46 @@
-//! Breaks every rule on purpose, and checks that the simulator notices it with the pinned seed.
+//! Breaks every rule on purpose, and checks that the simulator notices it: with the pinned seed, or in a short search.
+//! `-- --nocapture` prints the seed and the property that kill each mutant. `sample/hunts.rs` tests the search itself.
 
 #[cfg(debug_assertions)]
-#[test]
-fn every_mutant_is_killed_by_its_pinned_seed() {
-    use std::time::Duration;
+#[path = "stories/without_tests.rs"]
+mod stories;
+
+#[cfg(debug_assertions)]
+mod all_mutants {
+    use std::sync::LazyLock;
 
     use packmaster_core::mutants::Mutant;
-    use packmaster_sim::mutants::{for_each, hunt, pins};
+    use packmaster_sim::mutants::{Verdict, assert_all_killed, for_each, hunt, pins};
 
-    let pins = pins::read();
-    let failures = for_each(Mutant::ALL, |mutant| {
-        let Some(pin) = pins.get(mutant.name()) else {
-            return Some(format!("{} has no pinned seed", mutant.name()));
-        };
-        let verdict = hunt(mutant, [pin.seed], Duration::MAX);
-        let is_as_pinned = verdict.kill.as_ref().is_some_and(|kill| kill.property == pin.property);
-        (!is_as_pinned).then(|| format!("{verdict}\n    pinned: {}", pin.property))
+    use crate::stories::story_for;
+
+    static VERDICTS: LazyLock<Vec<Verdict>> = LazyLock::new(|| {
+        let pins = pins::read();
+        for_each(Mutant::ALL, |mutant| {
+            let pin = pins.get(mutant.name()).copied();
+            let verdict = hunt(mutant, story_for(mutant), &mut pins::short_search(pin));
+            println!("{verdict}");
+            verdict
+        })
     });
-    let failures = Vec::from_iter(failures.into_iter().flatten());
-    assert!(
-        failures.is_empty(),
-        "{}\nIf seeds now do something else, pin new ones: cargo run -p packmaster-sim --example mutants",
-        failures.join("\n")
-    );
+
+    #[test]
+    fn every_mutant_is_killed() {
+        assert_all_killed(&VERDICTS);
+    }
+
+    /// Such a seed says nothing about the mutant, but it shows a bug of packmaster or of the simulator.
+    #[test]
+    fn no_seed_fails_without_its_mutant() {
+        let with_bugs = VERDICTS.iter().filter(|verdict| !verdict.found.is_empty());
+        let with_bugs = Vec::from_iter(with_bugs.map(Verdict::to_string));
+        assert!(with_bugs.is_empty(), "{}", with_bugs.join("\n"));
+    }
 }
 
 #[cfg(not(debug_assertions))]
 #[test]
 #[ignore = "rules can be broken in debug builds only"]
-fn every_mutant_is_killed_by_its_pinned_seed() {
+fn every_mutant_is_killed() {
     panic!("leave out --release");
 }

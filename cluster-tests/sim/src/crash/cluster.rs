@@ -1,8 +1,8 @@
-//! Enumerates crashes in whole clusters: while a script runs, each node crashes at every change of its disk.
+//! Enumerates crashes in whole clusters: while a story runs, each node crashes at every change of its disk.
 //!
-//! The script first runs without a crash, must reach the branches that it is written for, and counts the changes of
+//! The story first runs without a crash, must reach the branches that it is written for, and counts the changes of
 //! each disk. Then it runs again for every node and every change, with a crash there. The node restarts at once, or
-//! after the others had time to elect a new master, and the script continues. All checkers of the simulator watch the
+//! after the others had time to elect a new master, and the story continues. All checkers of the simulator watch the
 //! run: the properties of the ledger after every step, and at the end a commit on every node, equal files, and the
 //! history.
 
@@ -11,16 +11,16 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 use crate::disk::crash::CrashOutcome;
-use crate::world::script::{
-    COMPACT_EVERY, CrashAt, Script, ScriptRunResult, ScriptTargetNode, Step, run,
-};
+use crate::scenario::{CrashAt, Outcome, Setup, Story};
 
-/// Timing decides whether a script reaches what it is written for. A suitable seed is searched below this number.
+/// Timing decides whether a story reaches what it is written for. A suitable seed is searched below this number.
 const SEEDS_MAX: u64 = 60;
 /// How long a crashed node is down: too short for an election, or long enough for one. Successive changes alternate.
 const DOWN_US: [u64; 2] = [5_000, 600_000];
 
-/// All crash outcomes but the two that the normal test uses: a kill, and the loss of everything that was not synced.
+/// A kill, and the loss of everything that was not synced.
+pub const USUAL_FATES: [CrashOutcome; 2] = [CrashOutcome::Kill, CrashOutcome::LoseAll];
+/// All other crash outcomes.
 pub const OTHER_FATES: [CrashOutcome; 7] = [
     CrashOutcome::Cached,
     CrashOutcome::FilesOnly,
@@ -31,109 +31,14 @@ pub const OTHER_FATES: [CrashOutcome; 7] = [
     CrashOutcome::HollowTail,
 ];
 
-pub const SCRIPTS: &[Script] = {
-    use Step::*;
-    &[
-        Script {
-            name: "start, adopt an import, commit",
-            steps: &[Import, Commits(3), Equal],
-            reaches: &["commit acknowledged"],
-        },
-        Script {
-            name: "commits",
-            steps: &[Commits(4), Arm, Commits(6), Equal],
-            reaches: &["commit acknowledged"],
-        },
-        Script {
-            name: "divergent tail, cut back",
-            steps: &[
-                Commits(4),
-                Busy(3),
-                Arm,
-                CutOff(ScriptTargetNode::Master),
-                Busy(4),
-                Rest,
-                Back,
-                Equal,
-            ],
-            reaches: &["orphan made"],
-        },
-        Script {
-            name: "promote",
-            steps: &[Commits(4), Arm, Promote, Commits(2), Equal],
-            reaches: &["election: promote"],
-        },
-        Script {
-            name: "pack, switch, flip",
-            steps: &[Commits(6), Arm, Pack, Switched, Commits(2), Equal],
-            reaches: &["generation switch"],
-        },
-        Script {
-            name: "away during a pack, tip after the cut: local rebuild",
-            steps: &[
-                Commits(6),
-                Pack,
-                PackSealed,
-                Down(ScriptTargetNode::Slave),
-                Switched,
-                Commits(2),
-                Arm,
-                Back,
-                Equal,
-            ],
-            reaches: &["local rebuild"],
-        },
-        Script {
-            name: "away before the cut: tail fetch, rebuild",
-            steps: &[
-                Commits(6),
-                Down(ScriptTargetNode::Slave),
-                Commits(3),
-                Pack,
-                Switched,
-                Commits(2),
-                Arm,
-                Back,
-                Equal,
-            ],
-            reaches: &["tail fetch", "local rebuild"],
-        },
-        Script {
-            name: "away over two packs: base fetch",
-            steps: &[
-                Commits(6),
-                Down(ScriptTargetNode::Slave),
-                Commits(3),
-                Pack,
-                Switched,
-                Commits(2),
-                Pack,
-                Switched,
-                ForgetFirst,
-                Commits(2),
-                Arm,
-                Back,
-                Equal,
-            ],
-            reaches: &["base fetch"],
-        },
-        Script {
-            name: "Raft log compaction",
-            steps: &[
-                Commits(4),
-                RaftIndex(COMPACT_EVERY - 4),
-                Arm,
-                RaftIndex(COMPACT_EVERY + 2),
-                Compacted,
-                Commits(2),
-                Equal,
-            ],
-            reaches: &["raft logs compacted"],
-        },
-    ]
-};
+/// A story that calls `begin_crash_points`. After a crash it may miss its situation, for example because a pack is
+/// cancelled.
+pub struct CrashStory {
+    pub name: &'static str,
+    pub story: Story,
+}
 
-/// The number of cases that were enumerated for one script.
+/// The number of cases that were enumerated for one story.
 #[derive(Clone, Default, Debug)]
 pub struct Tally {
     /// The number of changes of each node's disk.
@@ -147,7 +52,7 @@ pub struct Tally {
 }
 
 struct ClusterCrashCase {
-    script: usize,
+    story: usize,
     seed: u64,
     crash: CrashAt,
 }
@@ -159,18 +64,21 @@ pub enum CrashOutcomeSelection {
     Each,
     /// One outcome per change, in rotation.
     InTurn,
+    /// Like `InTurn`, but only at one of so many changes.
+    Sample { one_in: usize },
 }
 
-/// Enumerates every change of every script, on `threads` threads.
+/// Enumerates every change of every story, on `threads` threads.
 pub fn enumerate(
+    stories: &[CrashStory],
     fates: &[CrashOutcome],
     tried: CrashOutcomeSelection,
     threads: usize,
 ) -> Vec<Result<Tally, String>> {
-    let first: Vec<Result<(u64, ScriptRunResult), String>> =
-        SCRIPTS.iter().map(without_crash).collect();
+    let first: Vec<Result<(u64, Outcome), String>> =
+        stories.iter().map(|named| without_crash(named.story)).collect();
     let mut points = Vec::new();
-    for (script, first) in first.iter().enumerate() {
+    for (story, first) in first.iter().enumerate() {
         let Ok((seed, first)) = first else { continue };
         for (node, changes) in first.changes.iter().enumerate() {
             for change in 0..*changes {
@@ -180,12 +88,15 @@ pub fn enumerate(
                 let fates =
                     if tried == CrashOutcomeSelection::Each { fates } else { &fates[turn..=turn] };
                 points.extend(fates.iter().map(|fate| ClusterCrashCase {
-                    script,
+                    story,
                     seed: *seed,
                     crash: CrashAt { node, change, fate: *fate, down_us },
                 }));
             }
         }
+    }
+    if let CrashOutcomeSelection::Sample { one_in } = tried {
+        points = points.into_iter().step_by(one_in).collect();
     }
     let tallies = first
         .into_iter()
@@ -197,18 +108,21 @@ pub fn enumerate(
             scope.spawn(|| {
                 while let Some(point) = points.get(next.fetch_add(1, Ordering::Relaxed)) {
                     let begun = Instant::now();
-                    let scripted = run(&SCRIPTS[point.script], point.seed, Some(point.crash));
+                    let outcome = Setup::new(point.seed)
+                        .with_crash(point.crash)
+                        .run(stories[point.story].story);
                     let mut tallies = tallies.lock().unwrap_or_else(PoisonError::into_inner);
-                    let Ok(tally) = &mut tallies[point.script] else { continue };
-                    tally.runs += u64::from(scripted.crashed);
-                    tally.moot += u64::from(!scripted.crashed);
-                    let resumed = scripted.counts.contains_key("fetch resumed after a crash");
+                    let Ok(tally) = &mut tallies[point.story] else { continue };
+                    tally.runs += u64::from(outcome.has_crashed);
+                    tally.moot += u64::from(!outcome.has_crashed);
+                    let resumed =
+                        outcome.report.sometimes.contains_key("fetch resumed after a crash");
                     tally.resumed += u64::from(resumed);
                     tally.millis += begun.elapsed().as_millis() as u64;
-                    if let Some(why) = &scripted.violation {
+                    if let Some(why) = &outcome.report.violation {
                         let (seed, crash) = (point.seed, point.crash);
-                        let tail = scripted.tail(150);
-                        tallies[point.script] =
+                        let tail = outcome.report.tail(150);
+                        tallies[point.story] =
                             Err(format!("seed {seed}, {crash:?}: {why}\n{tail}"));
                     }
                 }
@@ -218,22 +132,21 @@ pub fn enumerate(
     tallies.into_inner().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Finds the first seed with which the script reaches what it is written for. Returns that seed and run.
-fn without_crash(script: &Script) -> Result<(u64, ScriptRunResult), String> {
+/// Finds the first seed with which the story reaches what it is written for. Returns that seed and run.
+fn without_crash(story: Story) -> Result<(u64, Outcome), String> {
     let mut missing = Vec::new();
     for seed in 0..SEEDS_MAX {
-        let scripted = run(script, seed, None);
-        if let Some(why) = &scripted.violation {
+        let outcome = Setup::new(seed).run(story);
+        if let Some(why) = &outcome.report.violation {
             return Err(format!(
                 "without a crash, with seed {seed}: {why}\n{}",
-                scripted.tail(150)
+                outcome.report.tail(150)
             ));
         }
-        let count = |what: &&str| scripted.counts.get(what).copied().unwrap_or(0);
-        missing = script.reaches.iter().copied().filter(|what| count(what) == 0).collect();
-        if missing.is_empty() {
-            return Ok((seed, scripted));
+        if outcome.missed.is_empty() {
+            return Ok((seed, outcome));
         }
+        missing = outcome.missed;
     }
     Err(format!("no seed below {SEEDS_MAX} reaches all it should; the last one missed {missing:?}"))
 }

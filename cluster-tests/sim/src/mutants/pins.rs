@@ -1,41 +1,46 @@
-//! For each mutant, the seed that kills it and the property that it violates then. `pins.txt` has them, a line each.
+//! For each mutant, a seed that has killed it: its *pin*. `pins.txt` has them, a line each.
 //!
-//! A change of the core or of the simulator can change what a seed does.
-//! `cargo run -p packmaster-sim --example mutants` then finds new seeds for the mutants that need one, and writes the
-//! file.
+//! A pin is a hint that saves time. A change of the core or of the simulator can change what a seed does, and the test
+//! then searches for another one. If that search fails or has become slow,
+//! `cargo run -p packmaster-sim --example mutants` searches longer, and writes the file.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::{fs, io};
 
-pub struct MutantKillingSeed {
-    pub seed: u64,
-    pub property: String,
-}
+const SEARCH_SEEDS_MIN: u64 = 100;
+const SEARCH_SEEDS_MAX: u64 = 1000;
 
 /// The pins, by the name of the mutant.
-pub type Pins = BTreeMap<String, MutantKillingSeed>;
+pub type Pins = BTreeMap<String, u64>;
 
-fn path() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("src/mutants/pins.txt")
+/// The seeds that a test tries. A high pin shows that few seeds kill the mutant, so its search is longer.
+pub fn short_search(pin: Option<u64>) -> impl Iterator<Item = u64> {
+    let count = pin.unwrap_or(0).saturating_mul(8).clamp(SEARCH_SEEDS_MIN, SEARCH_SEEDS_MAX);
+    endless_search(pin).take(count as usize)
+}
+
+/// The pin, and then all other seeds.
+pub fn endless_search(pin: Option<u64>) -> impl Iterator<Item = u64> {
+    pin.into_iter().chain((0..).filter(move |seed| Some(*seed) != pin))
 }
 
 /// # Panics
-/// If the file cannot be read, or a line is not a name, a seed and a property.
+/// If the file cannot be read, or a line is not a name and a seed.
 pub fn read() -> Pins {
     let text = fs::read_to_string(path()).expect("read the pins");
     let parse = |line: &str| {
-        let (name, rest) = line.split_once(' ')?;
-        let (seed, property) = rest.split_once(' ')?;
-        Some((
-            name.to_owned(),
-            MutantKillingSeed { seed: seed.parse().ok()?, property: property.to_owned() },
-        ))
+        let (name, seed) = line.split_once(' ')?;
+        Some((name.to_owned(), seed.parse().ok()?))
     };
     text.lines().map(|line| parse(line).unwrap_or_else(|| panic!("not a pin: {line}"))).collect()
 }
 
 pub fn write(pins: &Pins) -> io::Result<()> {
-    let lines = pins.iter().map(|(name, pin)| format!("{name} {} {}\n", pin.seed, pin.property));
+    let lines = pins.iter().map(|(name, seed)| format!("{name} {seed}\n"));
     fs::write(path(), String::from_iter(lines))
+}
+
+fn path() -> PathBuf {
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("src/mutants/pins.txt")
 }

@@ -28,7 +28,7 @@ impl World {
             }
             let node = match self.clients[client].probing {
                 Some(node) => node,
-                None if self.script.is_some() => client % self.hosts.len(),
+                None if self.scenario.is_some() => client % self.hosts.len(),
                 None if self.options.proxies > 0 && self.rng.chance(750) => {
                     self.hosts.len() + self.rng.index(self.options.proxies)
                 }

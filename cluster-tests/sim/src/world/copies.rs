@@ -33,7 +33,7 @@ pub(super) fn is_copy(request: u64) -> bool {
 
 #[derive(Default)]
 pub(super) struct Copies {
-    /// Whether the copiers were started. Scripted runs have none.
+    /// Whether the copiers were started. Runs of a story have none.
     has_begun: bool,
     requests: u64,
     copiers: [Copier; 2],

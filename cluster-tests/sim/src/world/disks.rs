@@ -28,8 +28,8 @@ impl World {
 
     /// Limits the number of further changes on the disk, if the node must crash during its next operation.
     pub(super) fn light_fuse(&mut self, node: usize) {
-        if self.script.is_some() {
-            return self.light_scripted_fuse(node);
+        if let Some(hooks) = &self.scenario {
+            return self.hosts[node].medium.lock().set_fuse(Some(hooks.crash_point.fuse(node)));
         }
         if let Some((changes, ..)) = self.hosts[node].planned_crash {
             self.hosts[node].medium.lock().set_fuse(Some(changes));
@@ -38,8 +38,8 @@ impl World {
 
     /// Crashes the node if it has reached the limit that `light_fuse` set. Returns whether it has crashed.
     pub(super) fn fuse_burnt(&mut self, node: usize) -> bool {
-        if self.script.is_some() {
-            return self.scripted_fuse_burnt(node);
+        if self.scenario.is_some() {
+            return self.crashes_at_point(node);
         }
         let broken = self.hosts[node].medium.lock().is_broken();
         self.hosts[node].medium.lock().set_fuse(None);
@@ -53,7 +53,6 @@ impl World {
     }
 
     pub(super) fn disk_run(&mut self, node: usize) {
-        self.comes_at_cut(node);
         let life = self.hosts[node].life;
         let slow = self.hosts[node].slow;
         let process = self.process(node);
@@ -72,7 +71,7 @@ impl World {
             return;
         }
         self.look(node);
-        if self.script.is_none() && self.rng.chance(150) {
+        if self.scenario.is_none() && self.rng.chance(150) {
             self.save_tables(node);
         }
         let after = self.rng.delay(20, 3000) * slow + syncs_us;

@@ -173,7 +173,8 @@ impl World {
     /// bytes from its disk or memory. Two other nodes outvote it.
     pub(super) fn last_pack(&mut self) {
         let all_well = self.hosts.iter().all(|host| !host.damaged && host.out.is_none());
-        if !all_well || self.script.is_some() || !self.rng.chance(self.options.last_pack_permille) {
+        if !all_well || self.scenario.is_some() || !self.rng.chance(self.options.last_pack_permille)
+        {
             return;
         }
         let observers = self.connect_observers();
@@ -261,8 +262,8 @@ impl World {
         longest as u64
     }
 
-    /// Whether all nodes have the same undamaged file. Scripts call this after every event, so nothing is hashed here.
-    pub(super) fn is_equal(&mut self) -> bool {
+    /// Whether all nodes have the same undamaged file. Stories call this after every event, so nothing is hashed here.
+    pub(super) fn is_equal(&self) -> bool {
         fn content(disk_state: &DiskState) -> Option<&[u8]> {
             let inode = disk_state.durable_file("current.durus")?;
             (!inode.is_rotten()).then(|| inode.durable())

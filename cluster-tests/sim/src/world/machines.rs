@@ -255,7 +255,7 @@ impl World {
     }
 
     pub(super) fn last_large(&mut self) {
-        if self.options.physics.is_none() || self.script.is_some() {
+        if self.options.physics.is_none() || self.scenario.is_some() {
             return;
         }
         // The bound is for free lines, and the commits of clients that have left may still be on them.

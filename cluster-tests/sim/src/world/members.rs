@@ -42,7 +42,10 @@ impl World {
             }
             .into(),
             priority: self.priorities[node],
-            may_be_master: self.never_master != Some(node),
+            may_be_master: self
+                .scenario
+                .as_ref()
+                .is_none_or(|hooks| hooks.never_master != Some(node)),
             ..Member::default()
         }
     }

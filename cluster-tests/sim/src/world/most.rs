@@ -72,7 +72,7 @@ impl World {
         let are_enough = nodes >= 3 || self.options.rot_all;
         // A single node sends no appends, from which the ledger would learn what is committed.
         let has_begun = self.ledger.has_begun() || (nodes == 1 && !self.ledger.tags.is_empty());
-        if !are_enough || self.script.is_some() || !has_begun || !sound(self) {
+        if !are_enough || self.scenario.is_some() || !has_begun || !sound(self) {
             return false;
         }
         for node in 0..nodes {

@@ -93,7 +93,11 @@ impl World {
         let fragile = self.rng.chance(500);
         let copy = self.twice_permille > 0 && self.rng.chance(self.twice_permille);
         let flight = MessageInFlight { from, to, to_life, era, fragile, message };
-        let Some(flight) = self.hold(flight) else { return };
+        let flight = match &mut self.scenario {
+            Some(hooks) => hooks.messages.pass(flight),
+            None => Some(flight),
+        };
+        let Some(flight) = flight else { return };
         let Some(flight) = self.pass_obstacle(flight) else { return };
         if self.link(from, to).cut {
             self.link(from, to).held.push(flight);

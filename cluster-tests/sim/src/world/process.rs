@@ -45,7 +45,10 @@ impl World {
         self.hosts[node].last_node = 0;
         self.hosts[node].book = listed.into_iter().filter(|peer| *peer != node).collect();
         let medium = self.hosts[node].medium.clone();
-        let disk = self.scripted_disk(medium.mount());
+        let disk: Arc<dyn Disk> = match &mut self.scenario {
+            Some(hooks) => hooks.crash_point.wrap(medium.mount()),
+            None => medium.mount(),
+        };
         // The production code also verifies every read. `MemoryCorruptionDisk` adds errors above that.
         let checked = Arc::new(CheckedDisk::new(disk));
         let disk: Arc<dyn Disk> =
@@ -142,8 +145,8 @@ impl World {
         let fuse = (!self.mending && self.options.faults && self.rng.chance(60))
             .then(|| self.rng.below(30) as u32);
         self.hosts[node].medium.lock().set_fuse(fuse);
-        if self.script.is_some() {
-            self.light_scripted_fuse(node);
+        if self.scenario.is_some() {
+            self.light_fuse(node);
         }
         self.import(node);
         let cached = self.hosts[node].medium.lock().is_cached();
@@ -169,7 +172,7 @@ impl World {
             let born = identity::mark_first_start_complete(&*disk, CLUSTER, id, known);
             born.map(|()| started).map_err(|error| error.to_string())
         });
-        if self.script.is_some() && self.scripted_fuse_burnt(node) {
+        if self.crashes_at_point(node) {
             return;
         }
         if cached && started.is_ok() {

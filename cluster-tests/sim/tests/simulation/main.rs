@@ -17,7 +17,7 @@
 //!
 //! * A node dies in any phase, also the master or the Raft leader: the points "death in a pack: ...". (There is so
 //!   little to re-chain here that a node is ready at once, so one point covers both phases.) Deaths at every single
-//!   change of a disk: `crash::cluster` (its scripts with `Step::Pack`) and `crash::generations`.
+//!   change of a disk: the packs in `tests/stories/crashes.rs`, and `crash::generations`.
 //! * A node is slow, frozen, cut off or without disk space; all nodes lose power; somebody asks for a promote or a
 //!   second pack: the points that follow those. With real processes and stock clients: `real_faults`, `ten_packs`.
 //! * A node makes no progress at all: `failover::packs::tests`.
@@ -48,7 +48,6 @@ mod progress;
 mod readiness;
 mod restores;
 mod rollbacks;
-mod scripts;
 mod seeds;
 mod slow_jobs;
 
@@ -96,7 +95,7 @@ const REMEMBERED: [(u64, &str); 16] = [
     (707_972, "a large commit was queued on a slow line a dozen times"),
 ];
 
-/// The same for the soak, whose seeds include the scenarios.
+/// The same for `Options::of_long_run`, which the soak uses.
 const SOAKED: [(u64, &str); 13] = [
     (1519, "a late registration of a proxy revoked oids that its own client had claimed"),
     (1630, "the checker took the history from a node that lacked the last epoch start"),
@@ -435,9 +434,9 @@ fn the_same_seed_gives_the_same_run() {
 fn options_of_hunt() -> Option<Options> {
     #[cfg(debug_assertions)]
     if let Ok(name) = std::env::var("SIM_HUNT") {
-        let mutant = packmaster_core::mutants::Mutant::ALL.iter().find(|it| it.name() == name);
-        let mutant = *mutant.unwrap_or_else(|| panic!("there is no mutant {name}"));
-        return Some(packmaster_sim::mutants::MutantTestSetup::new(mutant).options);
+        let mutant = packmaster_sim::mutants::named(&name);
+        let mutant = mutant.unwrap_or_else(|| panic!("there is no mutant {name}"));
+        return Some(packmaster_sim::mutants::options_for(mutant));
     }
     None
 }

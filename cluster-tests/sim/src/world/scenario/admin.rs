@@ -1,0 +1,140 @@
+//! What an administrator does in a story.
+
+use packmaster_proto::admin::admin_request::Verb;
+use packmaster_proto::admin::{ConfigSet, Pack, PackVerb, Promote, RemoveMember, SetPause};
+
+use super::{PATIENCE, Scenario, as_us, millis};
+
+/// The state before a pack, by which a story recognizes the pack's progress.
+#[derive(Clone, Copy)]
+pub struct StartedPack {
+    generation_before: u64,
+    seals_before: u64,
+}
+
+impl Scenario {
+    /// Sends any request to a node, and waits for the answer.
+    pub fn request(&mut self, through: usize, verb: Verb) {
+        let request = self.world.ask(through, verb);
+        self.wait_until("the request is answered", |cluster| {
+            cluster.world.askers.is_answered(request)
+        });
+    }
+
+    pub fn promote(&mut self, node: usize) {
+        // The present master knows the epoch, so its request is not refused.
+        let promote = Promote { node: name_of(node), ..Promote::default() };
+        self.world.ask(self.master(), Verb::Promote(promote));
+        self.wait_until("the promoted node is master", |cluster| {
+            cluster.master() == node && cluster.ledger().says(node).is_master
+        });
+    }
+
+    /// Promotes another node if this one is master.
+    pub fn move_master_from(&mut self, node: usize) {
+        let [master, slave] = self.master_and_slaves();
+        if master == node {
+            self.promote(slave);
+        }
+    }
+
+    pub fn set_durability_local(&mut self) {
+        self.request_setting("durability", "local");
+        self.wait_until("durability is local", |cluster| cluster.world.local_at.is_some());
+    }
+
+    pub fn set_durability_all(&mut self) {
+        self.request_setting("durability", "all");
+        self.wait_until("durability is all", |cluster| cluster.world.all_since.is_some());
+    }
+
+    /// Asks for the removal of a member, and does not wait.
+    pub fn force_removal(&mut self, node: usize, through: usize) {
+        let remove = RemoveMember { node: name_of(node), force: true, ..RemoveMember::default() };
+        self.world.ask(through, Verb::RemoveMember(remove));
+    }
+
+    // ---- the Raft log ----
+
+    /// Asks for one Raft command: it pauses elections, or resumes them. Returns the number of the request.
+    pub fn toggle_pause(&mut self, through: usize) -> u64 {
+        self.is_paused = !self.is_paused;
+        let pause = SetPause { paused: self.is_paused, ..SetPause::default() };
+        self.world.ask(through, Verb::SetPause(pause))
+    }
+
+    /// The index of the last command in the Raft log.
+    pub fn raft_index(&self) -> u64 {
+        self.world.commands.iter().map(|(_, index)| *index).max().unwrap_or(0)
+    }
+
+    /// Toggles the pause until the Raft log has this index.
+    pub fn fill_raft_log_to(&mut self, index: u64) {
+        let end_us = self.world.now + 2 * as_us(PATIENCE);
+        while self.raft_index() < index && self.world.now < end_us {
+            let request = self.toggle_pause(self.reachable_node());
+            // If the same request were repeated before the last one is applied, it would have no effect.
+            self.happens_within(millis(300), |cluster| cluster.world.askers.is_answered(request));
+        }
+        self.expect("the Raft log has grown", self.raft_index() >= index);
+    }
+
+    // ---- packs ----
+
+    /// Starts a pack, and waits for its switch.
+    pub fn pack(&mut self) {
+        let pack = self.start_pack();
+        self.wait_for_switch(pack);
+    }
+
+    pub fn start_pack(&mut self) -> StartedPack {
+        let generation_before = self.generations().max().unwrap_or(0);
+        let pack = StartedPack { generation_before, seals_before: self.seals() };
+        self.world.ask(self.reachable_node(), Verb::Pack(Pack { verb: PackVerb::Start.into() }));
+        pack
+    }
+
+    /// Waits until the seal of the new generation is agreed.
+    pub fn wait_for_seal(&mut self, pack: StartedPack) {
+        self.wait_until("the pack is sealed", |cluster| cluster.seals() > pack.seals_before);
+    }
+
+    /// Waits until every node that is not absent is in a new generation.
+    pub fn wait_for_switch(&mut self, pack: StartedPack) {
+        self.wait_until("the nodes are in a new generation", |cluster| {
+            cluster.generations().all(|generation| generation > pack.generation_before)
+        });
+    }
+
+    /// Cancels the pack, and waits until no node takes part in it.
+    pub fn cancel_pack(&mut self) {
+        self.world.ask(self.reachable_node(), Verb::Pack(Pack { verb: PackVerb::Cancel.into() }));
+        self.wait_until("the pack is cancelled", |cluster| !cluster.ledger().is_packing());
+    }
+
+    fn seals(&self) -> u64 {
+        self.world.sometimes.get("pack sealed").copied().unwrap_or(0)
+    }
+
+    fn generations(&self) -> impl Iterator<Item = u64> {
+        let files = self.present_nodes().map(|node| self.ledger().current(node));
+        files.map(|file| file.map_or(0, |(generation, _)| generation))
+    }
+
+    fn request_setting(&mut self, name: &str, value: &str) {
+        let setting = ConfigSet { name: name.into(), value: value.into() };
+        self.world.ask(self.reachable_node(), Verb::ConfigSet(setting));
+    }
+
+    fn reachable_node(&self) -> usize {
+        self.present_nodes().find(|node| self.is_running(*node)).unwrap_or(0)
+    }
+
+    fn present_nodes(&self) -> impl Iterator<Item = usize> {
+        (0..self.world.options.nodes).filter(|node| !self.absent.contains(node))
+    }
+}
+
+fn name_of(node: usize) -> String {
+    format!("n{}", node + 1)
+}

@@ -1,0 +1,83 @@
+//! The stories: sequences of events that random seeds do not reach. `packmaster_sim::scenario` has their verbs.
+//!
+//! A new story is one `scenario!` in the file of its topic. That also makes it a test:
+//! `cargo test -p packmaster-sim --test scenarios NAME`.
+//!
+//! The stories are outside of the library, so that a change builds quickly. Each target that includes this file first
+//! defines `scenario_test!`, which says what test it makes of a story.
+
+/// Defines a story and its test. The test runs so many seeds, which vary the timing. No seed may violate a property,
+/// and at most `may_miss` seeds may miss the story's situation.
+macro_rules! scenario {
+    (
+        $(#[doc = $doc:literal])*
+        #[seeds($seeds:literal, may_miss = $may_miss:literal)]
+        fn $name:ident($setup:ident: $type:ty) $body:block
+    ) => {
+        $(#[doc = $doc])*
+        pub fn $name($setup: $type) $body
+
+        scenario_test!($name, $seeds, $may_miss);
+    };
+}
+
+mod five_nodes;
+mod forks;
+mod local;
+mod losses;
+mod members;
+mod packs;
+mod quarantine;
+mod repeats;
+mod restarts;
+
+use packmaster_core::mutants::Mutant;
+use packmaster_sim::scenario::Story;
+
+/// The story in which the tests look for a mutant, if random faults do not reach the situation of its rule.
+#[allow(dead_code, reason = "not every target has mutants")]
+pub fn story_for(mutant: Mutant) -> Option<Story> {
+    use Mutant as M;
+    Some(match mutant {
+        M::OldEpochReply => five_nodes::an_acknowledgement_of_an_earlier_epoch_does_not_count,
+        M::FarSeqBelieved => five_nodes::a_committed_position_far_ahead_is_not_believed,
+        M::CutIdsKept => forks::a_commit_that_was_cut_off_is_stored_again,
+        M::LateMismatchTaken | M::LateCutTaken => forks::a_late_common_point_cuts_nothing,
+        M::AppendWhileCutting => forks::nothing_is_appended_while_a_file_is_cut,
+        M::AheadBelieved => forks::a_commit_that_counts_on_lost_transactions_conflicts,
+        M::LocalToldElsewhere => local::a_commit_that_only_a_dead_master_has_is_not_acknowledged,
+        M::HeldGoOnEarly | M::HeldStillAsks | M::LocalNeverCut => {
+            local::a_client_that_saw_a_lost_transaction_is_told_of_the_loss
+        }
+        M::CutRecordKept => local::records_of_lost_transactions_are_not_served_from_the_cache,
+        M::GreatestSeqOnly | M::ChainNotCompared => {
+            local::an_election_prefers_the_newer_epoch_to_the_longer_file
+        }
+        M::FloorNotFetched => losses::an_elected_node_fetches_the_commits_that_it_lacks,
+        M::UnknownBoundCounts => losses::no_node_is_elected_while_the_last_commits_are_missing,
+        M::RaftLogMadeAnew => losses::a_node_that_has_lost_its_raft_log_does_not_vote,
+        M::RaftSendsEarly => losses::a_raft_entry_is_not_acknowledged_before_it_is_durable,
+        M::NeededVoterLeaves => members::a_needed_voter_stays_until_the_absent_one_is_removed,
+        M::LeavesUnknown => members::the_last_voter_may_lose_its_power_when_the_other_one_has_left,
+        // Two rules protect against that seal. The first of these mutants breaks one, the second both.
+        M::PackIdentityNotChecked | M::LateSealBuilt => {
+            packs::a_cancelled_packs_late_seal_is_refused
+        }
+        M::RemovedNotRefused => packs::a_link_to_a_removed_object_is_refused,
+        M::DeadReferredTo => packs::a_link_to_garbage_is_refused_once_the_pack_is_sealed,
+        M::ConflictForgotten => packs::a_refused_link_stays_refused_after_the_pack_is_cancelled,
+        M::PackSurvivesElection => packs::an_election_cancels_a_sealed_pack,
+        M::MarkNotRechecked => packs::a_link_that_is_not_committed_yet_extends_the_mark,
+        M::SuspectTakes | M::SuspectConfirms => {
+            quarantine::a_quarantined_node_does_not_answer_its_master
+        }
+        M::AmnesiaForgotten => quarantine::a_quarantine_outlives_a_restart,
+        M::AgainIsTold => repeats::a_question_about_a_commit_waits_for_all_voters,
+        M::SentForEachAnswer => repeats::a_lost_commit_is_sent_again_only_once,
+        M::HeardTwice => repeats::a_refused_request_for_a_pack_stays_refused,
+        M::BadBaseServed => restarts::a_damaged_base_is_repaired_before_it_is_read,
+        M::LogNotAwaited => restarts::a_started_node_accepts_nothing_before_it_has_the_raft_log,
+        M::GoneStillReported => restarts::a_master_that_stops_at_its_report_is_asked_again,
+        _ => return None,
+    })
+}

@@ -1,0 +1,138 @@
+//! A client links an object again that a pack drops or has dropped.
+
+use packmaster_sim::scenario::{MessageKind, Setup, millis, seconds};
+
+/// The client that unlinks the object and links it again, and its node.
+const HOLDER: usize = 0;
+
+scenario!(
+    /// The seal reaches the Raft leader during the next pack of the same epoch, which completes with its own seal.
+    #[seeds(20, may_miss = 0)]
+    fn a_cancelled_packs_late_seal_is_refused(setup: &mut Setup) {
+        let cluster = setup.start_voters(3);
+        cluster.commit(6);
+        // A master that leads Raft proposes to itself, so there would be no message to hold back.
+        let [leader] = cluster.leader_and_followers();
+        cluster.move_master_from(leader);
+        cluster.unlink_object(HOLDER);
+        cluster.hold(MessageKind::Seals);
+        cluster.start_pack();
+        cluster.wait_for_held_message();
+        cluster.cancel_pack();
+        cluster.link_object(HOLDER);
+        let pack = cluster.start_pack();
+        cluster.wait_until("the master packs again", |cluster| {
+            !cluster.ledger().says(cluster.master()).phase.is_empty()
+        });
+        cluster.release_held();
+        cluster.wait_for_seal(pack);
+        cluster.wait_for_switch(pack);
+        cluster.commit(2);
+        cluster.wait_for_equal_files();
+        cluster.expect_branches(&["generation switch"]);
+    }
+);
+
+scenario!(
+    #[seeds(4, may_miss = 0)]
+    fn a_link_to_a_removed_object_is_refused(setup: &mut Setup) {
+        let cluster = setup.start_voters(3);
+        cluster.commit(6);
+        cluster.unlink_object(HOLDER);
+        cluster.pack();
+        cluster.begin_link_without_load(HOLDER);
+        cluster.wait_for_refusal(HOLDER);
+        cluster.commit(2);
+        cluster.wait_for_equal_files();
+        cluster.expect_branches(&["generation switch"]);
+    }
+);
+
+scenario!(
+    #[seeds(4, may_miss = 0)]
+    fn a_link_to_garbage_is_refused_once_the_pack_is_sealed(setup: &mut Setup) {
+        let cluster = setup.start_voters(3);
+        cluster.commit(6);
+        cluster.unlink_object(HOLDER);
+        cluster.hold(MessageKind::Bases);
+        let pack = cluster.start_pack();
+        cluster.wait_for_held_message();
+        cluster.begin_link_without_load(HOLDER);
+        cluster.wait_for_refusal(HOLDER);
+        cluster.release_held();
+        cluster.wait_for_switch(pack);
+        cluster.commit(2);
+        cluster.wait_for_equal_files();
+        cluster.expect_branches(&["generation switch"]);
+    }
+);
+
+scenario!(
+    #[seeds(4, may_miss = 0)]
+    fn a_refused_link_stays_refused_after_the_pack_is_cancelled(setup: &mut Setup) {
+        let cluster = setup.start_voters(3);
+        cluster.commit(6);
+        // The commit must travel as a message between nodes.
+        cluster.move_master_from(HOLDER);
+        cluster.unlink_object(HOLDER);
+        cluster.hold(MessageKind::Bases);
+        cluster.start_pack();
+        cluster.wait_for_held_message();
+        cluster.keep_copies(MessageKind::Commits);
+        cluster.begin_link_without_load(HOLDER);
+        cluster.wait_for_refusal(HOLDER);
+        cluster.cancel_pack();
+        cluster.lose_held();
+        let commits = cluster.take_copies();
+        cluster.send(commits);
+        cluster.pass(seconds(1));
+        cluster.commit(2);
+        cluster.wait_for_equal_files();
+        cluster.expect_branches(&["pack cancelled by request"]);
+    }
+);
+
+scenario!(
+    /// The new master does not know what the sealed pack drops, and accepts the link. The next pack keeps the object.
+    #[seeds(4, may_miss = 0)]
+    fn an_election_cancels_a_sealed_pack(setup: &mut Setup) {
+        let cluster = setup.start_voters(3);
+        cluster.commit(6);
+        cluster.move_master_from(HOLDER);
+        cluster.unlink_object(HOLDER);
+        cluster.hold(MessageKind::Bases);
+        let pack = cluster.start_pack();
+        cluster.wait_for_held_message();
+        let master = cluster.master();
+        cluster.kill(master);
+        cluster.wait_for_successor(master);
+        cluster.begin_link_without_load(HOLDER);
+        cluster.wait_for_client(HOLDER);
+        cluster.release_held();
+        cluster.bring_back(master);
+        cluster.wait_for_switch(pack);
+        cluster.commit(2);
+        cluster.wait_for_equal_files();
+        cluster.expect_branches(&["pack cancelled by an election", "generation switch"]);
+    }
+);
+
+scenario!(
+    #[seeds(4, may_miss = 0)]
+    fn a_link_that_is_not_committed_yet_extends_the_mark(setup: &mut Setup) {
+        let cluster = setup.start_voters(3);
+        cluster.commit(6);
+        cluster.unlink_object(HOLDER);
+        cluster.wait_for_equal_files();
+        cluster.hold_replication();
+        cluster.begin_link_without_load(HOLDER);
+        cluster.wait_for_stored_commit(HOLDER);
+        cluster.start_pack();
+        cluster.pass(millis(100));
+        cluster.release_held();
+        cluster.pass(seconds(3));
+        cluster.commit(2);
+        cluster.wait_for_equal_files();
+        cluster.expect_branches(&["pack started"]);
+    }
+);
