@@ -4,12 +4,16 @@
 //!     cargo run -p packmaster-sim --example soak -- --first 1000000 --seeds 1000000 --hours 2 --keep-going
 //!     cargo run -p packmaster-sim --example soak -- --seed 615        # one seed again, with its whole trace
 //!
-//! The seed alone determines a run, also the size of the cluster. The first failure ends the soak. It prints the seed,
+//! The seed alone determines a run, also the kind of its world. The first failure ends the soak. It prints the seed,
 //! the commit of the source, the violation and the end of the trace, and writes the whole trace to a file. With
 //! `--keep-going` it continues with the next seed, and still ends with status 1. With both `--seeds` and `--hours`, the
 //! limit that comes first ends it.
 //!
+//! `--mutant NAME` breaks a rule on purpose, to show what a failure looks like.
+//!
 //! The last lines have the number of seeds, the seeds per second, and all failures. Ctrl-C ends the soak without them.
+
+mod worlds;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -18,7 +22,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
-use packmaster_sim::{Options, Report, run};
+use packmaster_sim::{Options, Report};
 
 /// Time between two lines of progress.
 const TELL_EVERY: Duration = Duration::from_secs(30);
@@ -26,8 +30,9 @@ const TELL_EVERY: Duration = Duration::from_secs(30);
 const TAIL_LINES: usize = 80;
 /// Failures whose whole trace is written to a file. A trace may have megabytes, and one bug may fail many seeds.
 const TRACES_MAX: usize = 20;
-const USAGE: &str = "usage: soak [--hours H] [--seeds N] [--first SEED] [--threads N] [--keep-going] | soak --seed \
-    SEED";
+const USAGE: &str = "\
+usage: soak [--hours H | --seconds S] [--seeds N] [--first SEED] [--threads N] [--keep-going] [--mutant NAME]
+       soak --seed SEED [--mutant NAME]";
 
 struct Args {
     first: u64,
@@ -36,6 +41,24 @@ struct Args {
     threads: usize,
     keep_going: bool,
     one: Option<u64>,
+    mutant: Option<String>,
+}
+
+impl Args {
+    fn run(&self, seed: u64, options: &Options) -> Report {
+        let run = || packmaster_sim::run(seed, options);
+        #[cfg(debug_assertions)]
+        if let Some(mutant) = self.mutant.as_deref().and_then(packmaster_sim::mutants::named) {
+            return packmaster_core::mutants::with(mutant, run).0;
+        }
+        run()
+    }
+
+    fn print_command_to_repeat(&self, seed: u64) {
+        let mutant = self.mutant.as_ref().map_or(String::new(), |name| format!(" --mutant {name}"));
+        let command = "cargo run -p packmaster-sim --example soak";
+        println!("  run it again: {command} -- --seed {seed}{mutant}");
+    }
 }
 
 fn main() -> ExitCode {
@@ -47,15 +70,22 @@ fn main() -> ExitCode {
         }
     };
     match args.one {
-        Some(seed) => one(seed),
+        Some(seed) => one(&args, seed),
         None => many(&args),
     }
 }
 
 fn parse(mut words: impl Iterator<Item = String>) -> Result<Args, String> {
     let cores = std::thread::available_parallelism().map_or(2, |cores| cores.get());
-    let mut args =
-        Args { first: 0, seeds: None, hours: None, threads: cores, keep_going: false, one: None };
+    let mut args = Args {
+        first: 0,
+        seeds: None,
+        hours: None,
+        threads: cores,
+        keep_going: false,
+        one: None,
+        mutant: None,
+    };
     while let Some(flag) = words.next() {
         if flag == "--keep-going" {
             args.keep_going = true;
@@ -68,9 +98,16 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Args, String> {
             "--seeds" => args.seeds = Some(number()?),
             "--seed" => args.one = Some(number()?),
             "--threads" => args.threads = number()?.max(1) as usize,
-            "--hours" => {
-                let hours = value.parse::<f64>().ok().filter(|hours| *hours > 0.0);
-                args.hours = Some(hours.ok_or(format!("--hours {value}: not a positive number"))?);
+            "--hours" | "--seconds" => {
+                let time = value.parse::<f64>().ok().filter(|time| *time > 0.0);
+                let time = time.ok_or(format!("{flag} {value}: not a positive number"))?;
+                args.hours = Some(if flag == "--hours" { time } else { time / 3600.0 });
+            }
+            #[cfg(debug_assertions)]
+            "--mutant" => {
+                packmaster_sim::mutants::named(&value)
+                    .ok_or(format!("there is no mutant {value}"))?;
+                args.mutant = Some(value);
             }
             _ => return Err(format!("unknown option {flag}")),
         }
@@ -79,9 +116,9 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Args, String> {
 }
 
 /// Runs one seed, and prints every event as it happens.
-fn one(seed: u64) -> ExitCode {
-    let options = Options { echo: true, ..Options::of_long_run(seed) };
-    let report = run(seed, &options);
+fn one(args: &Args, seed: u64) -> ExitCode {
+    let options = Options { echo: true, ..worlds::options_of(seed) };
+    let report = args.run(seed, &options);
     println!("{}", report.story(0));
     println!("faults {:#?}\nsometimes {:#?}", report.faults, report.sometimes);
     println!(
@@ -164,6 +201,7 @@ fn many(args: &Args) -> ExitCode {
     }
     for (seed, violation) in &total.failed {
         println!("FAILED {seed}: {violation}");
+        args.print_command_to_repeat(*seed);
     }
     tell(&total, began);
     if total.failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
@@ -186,8 +224,8 @@ fn work(
         if seed >= end {
             return;
         }
-        let options = Options::of_long_run(seed);
-        let report = run(seed, &options);
+        let options = worlds::options_of(seed);
+        let report = args.run(seed, &options);
         let mut total = lock(total);
         total.seeds += 1;
         *total.by_nodes.entry(options.nodes).or_default() += 1;
@@ -199,6 +237,7 @@ fn work(
                 stop.store(true, Ordering::Relaxed);
             }
             failed(&report, args.keep_going, total.failed.len() <= TRACES_MAX);
+            args.print_command_to_repeat(seed);
         }
     }
 }
@@ -212,10 +251,6 @@ fn failed(report: &Report, short: bool, keep_trace: bool) {
     if keep_trace {
         write_trace(report);
     }
-    println!(
-        "  run it again: cargo run -p packmaster-sim --example soak -- --seed {}",
-        report.seed
-    );
 }
 
 fn write_trace(report: &Report) {
@@ -260,7 +295,9 @@ fn read_commit() -> String {
             .filter(|output| output.status.success())?;
         Some(String::from_utf8_lossy(&output.stdout).trim().to_string())
     };
-    let head = git(&["rev-parse", "--short=12", "HEAD"]).unwrap_or_else(|| "unknown".into());
+    let Some(head) = git(&["rev-parse", "--short=12", "HEAD"]) else {
+        return "a source without git history".into();
+    };
     match git(&["status", "--porcelain", "-uno"]) {
         Some(changes) if changes.is_empty() => format!("commit {head}"),
         _ => format!("commit {head} with changes"),
