@@ -416,6 +416,7 @@ mutants! {
         "design";
     NewerMemberUnheard: "a started node also hears members that were added while it was away",
         "design";
+    ReserveNotSynced: "the reserve keeps its blocks through a power failure", "packmaster 0.6.0";
 }
 
 #[cfg(debug_assertions)]

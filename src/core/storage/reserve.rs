@@ -49,7 +49,8 @@ pub fn create(disk: &dyn Disk) -> Result<(), DiskError> {
     disk.refill_spare_files();
     // A copy of the directory may have a hole in place of the blocks.
     let file = disk.open(FILE_NAME)?;
-    ignore_no_space(file.allocate(0, file.len()?))
+    ignore_no_space(file.allocate(0, file.len()?))?;
+    sync_blocks(&*file)
 }
 
 /// The bytes that the reserve holds; 0 if there is none.
@@ -123,14 +124,22 @@ fn lacks_space(error: &DiskError) -> bool {
 /// Takes back what the reserve has given up, as far as there is space.
 pub(crate) fn refill(disk: &dyn Disk) -> Result<(), DiskError> {
     disk.refill_spare_files();
-    let _resizing = lock_for_resizing();
+    let resizing = lock_for_resizing();
     let file = disk.open(FILE_NAME)?;
     let len = file.len()?;
     if len >= RESERVE_BYTES {
         return Ok(());
     }
     let more_bytes = (RESERVE_BYTES - len).min(disk.free_bytes()?);
-    ignore_no_space(file.allocate(len, more_bytes - more_bytes % super::CHECK_BLOCK))
+    ignore_no_space(file.allocate(len, more_bytes - more_bytes % super::CHECK_BLOCK))?;
+    let has_grown = file.len()? > len;
+    drop(resizing);
+    if has_grown { sync_blocks(&*file) } else { Ok(()) }
+}
+
+/// A power failure frees the blocks that are not synced, and another program may take them before the node starts.
+fn sync_blocks(file: &dyn DiskFile) -> Result<(), DiskError> {
+    if mutant!(ReserveNotSynced) { Ok(()) } else { ignore_no_space(file.sync()) }
 }
 
 fn ignore_no_space(result: Result<(), DiskError>) -> Result<(), DiskError> {

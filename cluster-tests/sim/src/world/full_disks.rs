@@ -119,7 +119,7 @@ impl World {
         self.count("commits refused on full disks");
     }
 
-    fn fill(&mut self, node: usize) {
+    pub(super) fn fill(&mut self, node: usize) {
         self.trace.line(format_args!("FAULT another program fills the disk of n{}", node + 1));
         self.hosts[node].medium.lock().fill(0);
     }

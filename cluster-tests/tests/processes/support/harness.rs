@@ -114,7 +114,7 @@ fn properties_md_lists_all_properties_and_mutants() {
         names.filter(|name| !name.is_empty() && !name.starts_with('(')).collect()
     };
     let mut code = String::new();
-    for dir in ["src", "sim/src", "models/src", "../src"] {
+    for dir in ["src", "sim/src", "sim/tests/stories", "models/src", "../src"] {
         sources(&root.join(dir), &mut code);
     }
     let word =

@@ -157,6 +157,15 @@ impl Scenario {
         self.world.hosts.iter().for_each(|host| host.medium.lock().set_room(space));
     }
 
+    /// Another program takes all free space of a disk that has a size.
+    pub fn fill_disk(&mut self, node: usize) {
+        self.world.fill(node);
+    }
+
+    pub fn free_disk(&mut self, node: usize) {
+        self.world.hosts[node].medium.lock().remove_foreign_files();
+    }
+
     /// The node's power fails, and it starts again without this file.
     pub fn lose_file(&mut self, node: usize, what: LostFile, downtime: Duration) {
         let is_lost = self.world.inject(&Fault::Lose { node, what, down_us: as_us(downtime) });

@@ -109,6 +109,13 @@ impl Setup {
         self
     }
 
+    /// The disks have a size, and the nodes have reserves on them.
+    pub fn with_reserves(&mut self) -> &mut Setup {
+        self.options.disk_bytes = Options::with_full_disks().disk_bytes;
+        self.options.has_reserves = true;
+        self
+    }
+
     /// Raft logs are rewritten after this many entries.
     pub fn compacting_every(&mut self, entries: u64) -> &mut Setup {
         self.options.compact_every = Some(entries);
