@@ -188,13 +188,14 @@ impl Ledger {
         Ledger { disks, started, voters, members_change, ..Ledger::default() }
     }
 
-    /// A new ledger for snapshots of the disks. It keeps only the voters, the disks' conditions and damaged files'
-    /// ends.
+    /// A new ledger for snapshots of the disks. It keeps only the voters, the disks' conditions, and what damaged
+    /// files had and where they ended.
     pub fn of_snapshots(&self) -> Ledger {
         let mut ledger = Ledger::new(self.disks.len(), 0, self.members_change);
         ledger.voters = self.voters.clone();
         for (view, now) in ledger.disks.iter_mut().zip(&self.disks) {
             (view.fate, view.ended) = (now.fate, now.ended);
+            (view.had, view.had_below) = (now.had.clone(), now.had_below);
         }
         ledger
     }

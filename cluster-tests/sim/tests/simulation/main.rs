@@ -96,7 +96,7 @@ const REMEMBERED: [(u64, &str); 16] = [
 ];
 
 /// The same for `Options::of_long_run`, which the soak uses.
-const SOAKED: [(u64, &str); 13] = [
+const SOAKED: [(u64, &str); 14] = [
     (1519, "a late registration of a proxy revoked oids that its own client had claimed"),
     (1630, "the checker took the history from a node that lacked the last epoch start"),
     (2083, "nobody ended a pause after a node that had just started had refused to"),
@@ -115,6 +115,7 @@ const SOAKED: [(u64, &str); 13] = [
         "marks of 0.2.0 on most data voters needed a rescue, since the others had a Raft leader",
     ),
     (9231, "when all disks were put back, the checker forgot where a damaged file had ended"),
+    (886903960887, "when all disks were put back, the checker forgot what a damaged file had held"),
     (
         2000333,
         "after one failed write of a restore's base, a node fetched what it could have built",
