@@ -417,6 +417,7 @@ mutants! {
     NewerMemberUnheard: "a started node also hears members that were added while it was away",
         "design";
     ReserveNotSynced: "the reserve keeps its blocks through a power failure", "packmaster 0.6.0";
+    LostBaseAwaited: "a restore is cancelled if no node offers its base any more", "packmaster 0.6.0";
 }
 
 #[cfg(debug_assertions)]

@@ -156,8 +156,8 @@ impl Controller {
     }
 
     /// The reason to cancel a pack of which too few nodes are ready, while each other node has failed or does not take
-    /// part. None until this has lasted as long as the leader waits for slow nodes. The pack must not stay: as long as
-    /// it exists, commits that refer to its dead objects are refused.
+    /// part, or has nowhere to fetch the base from. None until this has lasted as long as the leader waits for slow
+    /// nodes. The pack must not stay: as long as it exists, commits that refer to its dead objects are refused.
     fn why_no_builder_is_left(&mut self, view: &ControllerView<'_>, pack: &Pack) -> Option<String> {
         let voters = view.state.voters();
         let (ready, others): (Vec<NodeId>, Vec<NodeId>) =
@@ -165,13 +165,21 @@ impl Controller {
         let is_quarantined =
             |id: NodeId| view.heartbeat(id).is_some_and(|beat| beat.quarantined.is_some());
         let can_build = |id: &NodeId| still_has_to_build(view, pack, *id) && !is_quarantined(*id);
-        if ready.len() >= majority(voters.len()) || others.iter().any(can_build) {
+        let can_finish = ready.len() >= majority(voters.len()) || others.iter().any(can_build);
+        let is_base_lost = is_restored_base_lost(view, pack) && !mutant!(LostBaseAwaited);
+        if can_finish && !is_base_lost {
             self.pack_scheduler.active_pack.no_builder_left_since = None;
             return None;
         }
         let since = *self.pack_scheduler.active_pack.no_builder_left_since.get_or_insert(view.now);
         if view.now.since_ms(since) < view.straggler_ms() {
             return None;
+        }
+        if is_base_lost {
+            let names = Vec::from_iter(ready.iter().map(|id| member_name(view, *id))).join(", ");
+            return Some(format!(
+                "the nodes that had built the restored file ({names}) stopped before the others had fetched it"
+            ));
         }
         let causes = others.iter().map(|&id| match why_build_failed(view, pack, id) {
             Some(why) => format!("{}: {why}", member_name(view, id)),
@@ -526,6 +534,18 @@ fn why_restore_is_impossible(view: &ControllerView<'_>, pack: &Pack) -> Option<S
     let is_at_hand = pack.ready.iter().any(|id| view.is_alive(*id));
     (!is_at_hand && view.state.restoring().is_some())
         .then(|| format!("no node can read that state ({})", causes.join("; ")))
+}
+
+/// Whether a restore's base was built, but no node offers or builds it now. A node that has restarted still counts as
+/// ready, although it opens that base only after the switch.
+fn is_restored_base_lost(view: &ControllerView<'_>, pack: &Pack) -> bool {
+    let has_or_builds = |report: &PackProgress| {
+        !report.base_hash.is_empty() || matches!(report.phase.as_str(), "build" | "verify")
+    };
+    let mut alive = view.state.voters().into_iter().filter(|id| view.is_alive(*id));
+    view.state.restoring().is_some()
+        && !pack.ready.is_empty()
+        && !alive.any(|id| reported_progress(view, pack, id).is_some_and(has_or_builds))
 }
 
 fn reported_progress<'a>(

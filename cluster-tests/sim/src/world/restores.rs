@@ -63,6 +63,12 @@ impl World {
         }
         // Mostly a state that some node still has.
         let back = self.rng.index(states.len()).min(self.rng.index(states.len()));
+        self.ask_for_restore(by, back);
+    }
+
+    /// Asks node `by` for the state that lies `back` transactions before the newest one.
+    pub(super) fn ask_for_restore(&mut self, by: usize, back: usize) {
+        let states = self.ledger.past_states();
         let (tx, seal) = states[states.len() - 1 - back];
         let Kind::Seal { generation, .. } = seal.kind else {
             unreachable!("a file begins with a seal")

@@ -136,3 +136,29 @@ scenario!(
         cluster.expect_branches(&["pack started"]);
     }
 );
+
+scenario!(
+    /// The master must fetch the base. The slaves count as ready, but after a restart they no longer offer it.
+    #[seeds(4, may_miss = 0)]
+    fn a_restore_ends_when_no_node_offers_its_base(setup: &mut Setup) {
+        let cluster = setup.start_voters(3);
+        cluster.commit(6);
+        cluster.wait_for_equal_files();
+        let [master, slaves @ ..] = cluster.master_and_slaves::<3>();
+        cluster.spoil_next_build(master);
+        cluster.hold(MessageKind::Fetches);
+        cluster.start_restore(2);
+        cluster.wait_for_held_message();
+        for slave in slaves {
+            cluster.pass(seconds(2));
+            cluster.kill_for(slave, millis(100));
+        }
+        cluster.release_held();
+        cluster.pass(seconds(2));
+        cluster.expect("the restore outlives the restarts", cluster.ledger().is_packing());
+        let has_ended =
+            cluster.happens_within(seconds(25), |cluster| !cluster.ledger().is_packing());
+        cluster.require(has_ended, "violated RestoreEnds: it waits for a base that no node offers");
+        cluster.pack();
+    }
+);

@@ -106,6 +106,11 @@ impl Scenario {
         });
     }
 
+    /// Asks to discard so many transactions, and does not wait.
+    pub fn start_restore(&mut self, transactions: usize) {
+        self.world.ask_for_restore(self.reachable_node(), transactions);
+    }
+
     /// Cancels the pack, and waits until no node takes part in it.
     pub fn cancel_pack(&mut self) {
         self.world.ask(self.reachable_node(), Verb::Pack(Pack { verb: PackVerb::Cancel.into() }));

@@ -147,6 +147,8 @@ pub enum MessageKind {
     Forwarded,
     /// Messages that say where a slave's history differs from its master's.
     CommonPoints,
+    /// Requests for a part of another node's file.
+    Fetches,
 }
 
 impl MessageKind {
@@ -156,6 +158,7 @@ impl MessageKind {
             (MessageKind::Acks, Some(Kind::AppendReply(reply))) => reply.matched,
             (MessageKind::Reports, Some(Kind::FenceReport(_))) => true,
             (MessageKind::CommonPoints, Some(Kind::CommonPoint(_))) => true,
+            (MessageKind::Fetches, Some(Kind::Fetch(_))) => true,
             (MessageKind::Commits, Some(Kind::ClientRequest(request))) => {
                 matches!(request.ask, Some(Ask::Commit(_)))
             }

@@ -157,6 +157,11 @@ impl Scenario {
         self.world.hosts.iter().for_each(|host| host.medium.lock().set_room(space));
     }
 
+    /// The next base that the node builds gets wrong bytes.
+    pub fn spoil_next_build(&mut self, node: usize) {
+        self.world.hosts[node].medium.lock().spoil_builds(1);
+    }
+
     /// Another program takes all free space of a disk that has a size.
     pub fn fill_disk(&mut self, node: usize) {
         self.world.fill(node);
