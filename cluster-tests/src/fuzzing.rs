@@ -1,8 +1,8 @@
 //! The functions that the fuzz targets call with their input.
 //!
 //! Each target is a function from bytes to nothing that panics if anything is wrong. cargo-fuzz calls it with input
-//! from libFuzzer (`cluster-tests/fuzz`). The test `fuzz_corpus` calls it with every file of the corpora, so each
-//! `cargo test` repeats all inputs that once found a bug.
+//! from libFuzzer (`cluster-tests/fuzz`). The test `fuzz_corpus` calls it with every file of the corpora, and so
+//! repeats all inputs that once found a bug.
 //!
 //! * `durus`: clients of a single node, compared with a model of the answers that each may get
 //! * `peer`: messages of peers to one node of three, at any moment of that cluster's recorded life
