@@ -13,14 +13,12 @@ use cluster_tests::child::{Limited, Pipe, Running};
 use cluster_tests::permit;
 use cluster_tests::ports::Ports;
 use cluster_tests::stock;
+use cluster_tests::wait::LONG_LIMIT;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::support::s3::{BUCKET, S3};
-
-/// A limit against hangs for all steps of a drill.
-const DRILL_LIMIT: Duration = Duration::from_secs(1800);
 
 /// A short drill, which is killed when this is dropped. Its temporary directory and its report are in `dir`.
 struct Drill {
@@ -40,7 +38,8 @@ impl Drill {
         let (ports, dir) = (Ports::reserve(), TempDir::new().expect("create a directory"));
         let mut command = Command::new(packmaster());
         command
-            .args(["drill", "--short", "--output", "json", "--report", "report.txt"])
+            .args(["drill", "--short", "--output", "json", "--report"])
+            .arg(dir.path().join("report.txt"))
             .args(["--port-base", &ports.port(0).to_string(), "--python"])
             .arg(stock::python())
             .current_dir(dir.path())
@@ -60,7 +59,7 @@ impl Drill {
 
     /// The exit status and the report. No process of the drill is left.
     fn finish(&mut self) -> (Option<i32>, Value) {
-        let output = self.child.output_within(DRILL_LIMIT).expect("wait for the drill");
+        let output = self.child.output_within(LONG_LIMIT).expect("wait for the drill");
         let (code, json) = (output.status.code(), String::from_utf8_lossy(&output.stdout));
         let mut said = String::new();
         self.progress.read_to_string(&mut said).expect("read the progress");
@@ -101,15 +100,19 @@ impl Drop for Drill {
     }
 }
 
-/// The ids and command lines of all processes that work in this directory or below it.
+/// The ids and command lines of all processes that work in this directory or below it, or that name it in an argument.
+/// A process that has loaded a private key forbids core dumps, and then only root can read its working directory.
 fn processes_in(dir: &Path) -> Vec<(Pid, String)> {
-    let all = fs::read_dir("/proc").expect("list the processes").flatten().map(|it| it.path());
-    all.filter(|it| fs::read_link(it.join("cwd")).is_ok_and(|cwd| cwd.starts_with(dir)))
-        .filter_map(|it| {
-            let pid = Pid::from_raw(it.file_name()?.to_str()?.parse().ok()?)?;
-            Some((pid, fs::read_to_string(it.join("cmdline")).unwrap_or_default()))
-        })
-        .collect()
+    let all = fs::read_dir("/proc").expect("list the processes").flatten();
+    all.filter_map(|process| {
+        let pid = Pid::from_raw(process.file_name().to_str()?.parse().ok()?)?;
+        let line = fs::read_to_string(process.path().join("cmdline")).unwrap_or_default();
+        let works_there =
+            fs::read_link(process.path().join("cwd")).is_ok_and(|cwd| cwd.starts_with(dir));
+        let names_it = line.split('\0').any(|word| Path::new(word).starts_with(dir));
+        (works_there || names_it).then_some((pid, line))
+    })
+    .collect()
 }
 
 #[test]
