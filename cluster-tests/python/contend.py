@@ -84,6 +84,8 @@ def main():
     options = parser.parse_args()
     ports = [int(port) for port in options.ports.split(',')]
     make(ports[0], options.objects)
+    # Forked clients start together, so that they contend for the whole time.
+    multiprocessing.set_start_method('fork')
     answers = multiprocessing.Queue()
     clients = []
     for nth in range(options.clients):

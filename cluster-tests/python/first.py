@@ -51,4 +51,5 @@ def main():
     print(json.dumps({"failed": sum(process.exitcode != 0 for process in processes), "read": read}))
 
 
-main()
+if __name__ == "__main__":
+    main()

@@ -95,7 +95,8 @@ def main() -> None:
     common.close(connection)
     begin = time.monotonic() + options.warm_up
     jobs = [(options.address, options.workload, nth, begin, options.seconds) for nth in range(options.clients)]
-    with multiprocessing.Pool(options.clients) as pool:
+    # A forked client starts within the warm-up, and inherits the level of the log.
+    with multiprocessing.get_context("fork").Pool(options.clients) as pool:
         results = pool.starmap(client, jobs, chunksize=1)
     times = [took for own, _ in results for took in own]
     conflicts = sum((own for _, own in results), Counter())
