@@ -17,6 +17,8 @@ fn the_only_node_refuses_no_commit_for_an_object_that_it_has_not_used() {
     cluster.finish();
 }
 
+/// The guide promises this to clients that need less than 30 ms between the two steps of a commit. A busy machine makes
+/// some commits take longer, and those do not count among the 3,000.
 #[test]
 #[ignore = "the long run"]
 fn long_run_proxies_refuse_fewer_than_one_commit_in_a_hundred() {
@@ -26,9 +28,10 @@ fn long_run_proxies_refuse_fewer_than_one_commit_in_a_hundred() {
     let [first, second] = proxies.each_ref().map(|proxy| proxy.address.to_string());
     let outcome = python::run_within(
         "turns.py",
-        &["writers", &first, &second, "--commits", "500"],
+        &["writers", &first, &second, "--commits=500", "--turn=0.03"],
         LONG_LIMIT,
     );
+    println!("{outcome}");
     assert!(outcome["refused"].as_u64().unwrap() < 30, "{outcome}");
     drop(proxies);
     cluster.finish();
