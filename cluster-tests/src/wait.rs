@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 /// How long a test waits for a condition, an answer or a child process.
 pub const LIMIT: Duration = Duration::from_secs(120);
 /// The limit for work that takes a good part of `LIMIT` even on a quiet machine, or that has the lowest priority.
-pub const LONG_LIMIT: Duration = Duration::from_secs(600);
+pub const LONG_LIMIT: Duration = Duration::from_secs(1800);
 
 /// The pause between two looks grows in a long wait, since a look may cost a process.
 const PAUSE_MIN: Duration = Duration::from_millis(30);
@@ -25,7 +25,17 @@ pub fn until<T>(what: &str, look: impl FnMut() -> Option<T>) -> T {
 /// Like `until`, for a look that says what it has seen instead. The panic shows the last error.
 #[track_caller]
 pub fn until_ok<T>(what: &str, look: impl FnMut() -> Result<T, String>) -> T {
-    expect_found(what, repeat(LIMIT, growing_pause, look))
+    until_ok_within(what, LIMIT, look)
+}
+
+/// Like `until_ok`, for work that takes long.
+#[track_caller]
+pub fn until_ok_within<T>(
+    what: &str,
+    limit: Duration,
+    look: impl FnMut() -> Result<T, String>,
+) -> T {
+    expect_found(what, limit, repeat(limit, growing_pause, look))
 }
 
 /// Like `until_ok` with a fixed pause between two looks, for a state that passes quickly.
@@ -35,7 +45,7 @@ pub fn until_ok_every<T>(
     what: &str,
     look: impl FnMut() -> Result<T, String>,
 ) -> T {
-    expect_found(what, repeat(LIMIT, |_| pause, look))
+    expect_found(what, LIMIT, repeat(LIMIT, |_| pause, look))
 }
 
 /// Calls `look` until it finds something. `None` if it has found nothing after `limit`.
@@ -63,10 +73,10 @@ fn growing_pause(waited: Duration) -> Duration {
 }
 
 #[track_caller]
-fn expect_found<T>(what: &str, seen: Result<T, String>) -> T {
+fn expect_found<T>(what: &str, limit: Duration, seen: Result<T, String>) -> T {
     match seen {
         Ok(found) => found,
-        Err(last) => panic!("waited {LIMIT:?} for {what}: {last}"),
+        Err(last) => panic!("waited {limit:?} for {what}: {last}"),
     }
 }
 

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Once};
+use std::time::Duration;
 
 use cluster_tests::binary::packmaster;
 use cluster_tests::child::{Limited, Running};
@@ -13,7 +14,7 @@ use cluster_tests::cluster::{STEADY_SILENCE, command_on};
 use cluster_tests::fixture::print;
 use cluster_tests::net::Net;
 use cluster_tests::python::Workload;
-use cluster_tests::wait;
+use cluster_tests::wait::{self, LIMIT, LONG_LIMIT};
 use cluster_tests::{journal, permit, stock};
 use packmaster::admin::model::{Status, Verdict};
 use rustix::process::{Pid, Signal, kill_process};
@@ -80,14 +81,20 @@ impl Hosts {
 
     /// The standard output if the lines succeed, and otherwise all that they have printed.
     pub fn attempt(&self, host: usize, lines: &str) -> Result<String, String> {
-        let done = self.shell(host, lines).output_in_time().unwrap();
+        self.attempt_within(host, lines, LIMIT)
+    }
+
+    fn attempt_within(&self, host: usize, lines: &str, limit: Duration) -> Result<String, String> {
+        let done = self.shell(host, lines).output_within(limit).unwrap();
         let [out, err] = [done.stdout, done.stderr].map(|text| String::from_utf8(text).unwrap());
         if done.status.success() { Ok(out.trim().to_owned()) } else { Err(out + &err) }
     }
 
     #[track_caller]
     pub fn type_in(&self, host: usize, lines: &str) -> String {
-        self.attempt(host, lines).unwrap_or_else(|printed| panic!("{lines}\n{printed}"))
+        // The lines may wait for several packs, or for slow disks.
+        self.attempt_within(host, lines, LONG_LIMIT)
+            .unwrap_or_else(|printed| panic!("{lines}\n{printed}"))
     }
 
     /// A command that would go on running fails the test as well.
@@ -134,15 +141,20 @@ impl Hosts {
     /// `join` have no option for the timing, but they keep what is added to the configuration.
     pub fn three_nodes(&mut self) -> [Terminal; 3] {
         self.three_nodes_with_shipped_timing().into_iter().for_each(Terminal::stop);
-        let timing = format!("\n[timing]\nsilence_ms = {}", STEADY_SILENCE.as_millis());
         let nodes = [0, 1, 2].map(|host| {
-            self.type_in(host, &format!("echo '{timing}' | tee -a */packmaster.toml"));
+            self.configure_steady(host);
             self.start(host, if host == 0 { SERVE } else { "packmaster join" })
         });
         for host in 0..nodes.len() {
             self.wait_healthy(host, 3);
         }
         nodes
+    }
+
+    /// Gives the stopped node of this host the timing of a steady cluster.
+    pub fn configure_steady(&self, host: usize) {
+        let timing = format!("\n[timing]\nsilence_ms = {}", STEADY_SILENCE.as_millis());
+        self.type_in(host, &format!("echo '{timing}' | tee -a */packmaster.toml"));
     }
 
     pub fn proxy(&mut self, by: usize) -> Terminal {
@@ -152,7 +164,18 @@ impl Hosts {
     }
 
     pub fn wait_until(&self, host: usize, what: &str, holds: impl Fn(&Status) -> bool) -> Status {
-        wait::until_ok(what, || {
+        self.wait_until_within(host, what, LIMIT, holds)
+    }
+
+    /// Like `wait_until`, for work that takes long.
+    pub fn wait_until_within(
+        &self,
+        host: usize,
+        what: &str,
+        limit: Duration,
+        holds: impl Fn(&Status) -> bool,
+    ) -> Status {
+        wait::until_ok_within(what, limit, || {
             let json = self.attempt(host, "packmaster status --json")?;
             serde_json::from_str(&json).ok().filter(&holds).ok_or(json)
         })

@@ -3,6 +3,9 @@
 //! A fortnight is an amount of commits. It ends when the pack that it may have caused has ended, since a real fortnight
 //! is longer than any pack. After each month, libfaketime moves the clocks of all hosts. So what has a daily budget,
 //! like the verification of the archive, gets one budget in a month, and catches up in single days at the end.
+//!
+//! The packs are not accelerated, and a commit that waits for one is refused after 5 s. So the commits of a fortnight
+//! come in bursts, and a burst waits for a running pack unless the disks have room for both.
 
 use std::fs;
 use std::path::PathBuf;
@@ -24,7 +27,12 @@ const DISK_MIB: u32 = 100;
 const MONTHS: u64 = 24;
 const FORTNIGHTS_IN_MONTH: u64 = 2;
 const DAYS_IN_MONTH: u64 = 31;
-const PIECES_IN_FORTNIGHT: u64 = 168;
+const BURSTS_IN_FORTNIGHT: u64 = 4;
+/// These 5.25 MiB fit into the margin that the nodes keep for commits during a pack (`policy::pack_room`), so a pack
+/// that begins within a burst holds none of them back.
+const PIECES_IN_BURST: u64 = 42;
+/// After one more burst, the disks still have room to pack a file of this length, even if all of it is live.
+const FILE_BYTES_BEFORE_BURST_MAX: u64 = 38 << 20;
 /// Reading a daily budget of 256 MiB at the default `scrub.rate` takes 16 s.
 const QUIET_DAY: Duration = Duration::from_secs(20);
 /// The codes of the problems that say that disk space is lacking.
@@ -75,6 +83,14 @@ impl Site {
             let join = site.hosts.type_in(0, "packmaster invite");
             site.start(host, &join).wait_for_text("has joined");
         }
+        site.hosts.wait_healthy(0, APP);
+        // An election would cancel a pack.
+        (0..APP).for_each(|host| site.processes[host].take().unwrap().stop());
+        for host in 0..APP {
+            site.hosts.configure_steady(host);
+            site.boot(host);
+        }
+        site.hosts.wait_healthy(0, APP);
         let join = site.hosts.type_in(0, "packmaster invite --proxy");
         site.start(APP, &join).wait_for_text("following a node");
         site.hosts.wait_healthy(0, APP);
@@ -124,13 +140,26 @@ impl Site {
         self.stored_pieces += self.run_client(&["--port=2972", "--pace=0.02", &count]);
     }
 
+    fn store_fortnight(&mut self) {
+        for _ in 0..BURSTS_IN_FORTNIGHT {
+            self.hosts.wait_until_within(0, "room for a burst", LONG_LIMIT, |status| {
+                status.pack.is_none()
+                    || status
+                        .nodes
+                        .iter()
+                        .all(|node| node.disk.file_bytes <= FILE_BYTES_BEFORE_BURST_MAX)
+            });
+            self.store(PIECES_IN_BURST);
+        }
+    }
+
     fn check_pieces(&self, source: &str) {
         assert_eq!(self.run_client(&[source, "--check"]), self.slots.min(self.stored_pieces));
     }
 
     /// The first status in which all nodes are in sync and no pack runs.
     fn status_at_rest(&self) -> Status {
-        self.hosts.wait_until(0, "the end of the pack", |status| {
+        self.hosts.wait_until_within(0, "the end of the pack", LONG_LIMIT, |status| {
             status.verdict == Verdict::Healthy && status.pack.is_none()
         })
     }
@@ -188,7 +217,7 @@ fn long_run_two_years_alone_lose_no_commit_and_never_lack_space() {
     let mut month_end_seqs = Vec::new();
     for month in 1..=MONTHS {
         for _ in 0..FORTNIGHTS_IN_MONTH {
-            site.store(PIECES_IN_FORTNIGHT);
+            site.store_fortnight();
             let status = site.status_at_rest();
             assert_eq!(space_problems(&status), [""; 0], "month {month}: {}", status.summary);
         }
