@@ -14,11 +14,12 @@ pub mod turns;
 
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use cluster_tests::binary::packmaster;
 
 /// A limit against hangs for the work of a bench, whose files can have many gigabytes.
-pub const WORK_LIMIT: std::time::Duration = std::time::Duration::from_secs(3600);
+pub const WORK_LIMIT: Duration = Duration::from_secs(3600);
 /// Mean length of the text in a generated object, in bytes. Such an object takes about 300 bytes in the file.
 pub const TEXT: usize = 190;
 

@@ -92,12 +92,12 @@ def main():
     processes = [multiprocessing.Process(target=target, args=args, daemon=True) for target, args in jobs]
     for process in processes:
         process.start()
-    ready.wait(60)
+    ready.wait(common.LIMIT_S)
     time.sleep(WARM_UP_S if options.workers == "competing" else 0)
     measures.set()
     time.sleep(options.seconds)
     stop.set()
-    times = dict(results.get(timeout=60) for _ in written)
+    times = dict(results.get(timeout=common.LIMIT_S) for _ in written)
     for process in processes:
         process.join()
         assert process.exitcode == 0

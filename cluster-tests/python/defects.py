@@ -66,8 +66,6 @@ def changed(port):
 
 def bulk(port, spoil, told):
     storage = ClientStorage(port=port)
-    # After an error, a stock client may misread a length and wait for gigabytes.
-    storage.s.settimeout(5)
     connection = Connection(storage)
     root = connection.get_root()
     root['one'], root['two'] = Persistent(), Persistent()
@@ -76,6 +74,8 @@ def bulk(port, spoil, told):
     wanted = storage.load(one)
     raised = outcome(lambda: list(storage.bulk_load([one, spoiled, root._p_oid])))
     time.sleep(0.3)
+    # After an error, a stock client may misread a length and wait for gigabytes.
+    storage.s.settimeout(5)
     after = outcome(lambda: storage.load(one))
     synced = outcome(lambda: [str_to_int8(oid) for oid in storage.sync()])
     news = [str_to_int8(spoiled)] if told else []

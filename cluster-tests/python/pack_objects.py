@@ -17,9 +17,9 @@ from durus.utils import int8_to_str, str_to_int8
 
 import common
 
-PACK_S = 60
-# In a cluster a removed oid is free only after every node has reported that its clients were told.
-TOLD_S = 5
+# How long a client asks a stock server for an oid that may never come. A cluster frees a removed oid when every node
+# has reported that its clients were told, which takes as long as the machine needs.
+STOCK_WATCHED_S = 5
 
 
 def outcome(work):
@@ -50,7 +50,7 @@ class Servers(object):
         storage = self.storage()
         storage.pack()
         storage.close()
-        deadline = time.time() + PACK_S
+        deadline = time.time() + common.LIMIT_S
         for port in self.ports:
             storage = ClientStorage(host=common.HOST, port=port)
             while outcome(lambda: storage.load(gone)) != 'DurusKeyError':
@@ -170,10 +170,10 @@ def holes(servers):
     return {'reused': [oid in gone for oid in taken], 'descending': taken == sorted(taken)[::-1]}
 
 
-def first_free(client, gone):
+def first_free(client, gone, limit_s=common.LIMIT_S):
     """The first of these oids that the server gives out, or None. Takes one oid after the other."""
     client.oid_pool_size = 1
-    deadline = time.time() + TOLD_S
+    deadline = time.time() + limit_s
     while time.time() < deadline:
         oid = number(client.new_oid())
         if oid in gone:
@@ -201,7 +201,9 @@ def no_reuse_before_told(servers):
     maker.abort()
     taker.sync()
     other = servers.storage()
-    return {'reused before the sync': reused_early, 'reused after the sync': first_free(other, gone) is not None}
+    is_stock = len(servers.ports) == 1
+    reused = first_free(other, gone, STOCK_WATCHED_S if is_stock else common.LIMIT_S)
+    return {'reused before the sync': reused_early, 'reused after the sync': reused is not None}
 
 
 def resurrection_of_a_read_object(servers):
@@ -294,7 +296,7 @@ def reused_oid(servers):
     maker.abort()
     taker = Connection(servers.storage())
     taker.get_storage().oid_pool_size = 1
-    deadline = time.time() + TOLD_S
+    deadline = time.time() + common.LIMIT_S
     made = []
     root = taker.get_root()
     root['new'] = PersistentDict()

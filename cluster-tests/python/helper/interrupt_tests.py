@@ -26,7 +26,7 @@ from durus.connection import Connection
 from durus.error import ConflictError, WriteConflictError
 from durus.persistent import Persistent
 from durus.persistent_list import PersistentList
-from fixtures import HOST, Cluster, wait_for
+from fixtures import HOST, LIMIT_S, Cluster, wait_for
 from packmaster import ClientStorage, CommitOutcomeUnknown, ConnectionLost, Unavailable, transact
 
 MODULE = os.path.dirname(packmaster.__file__)
@@ -36,8 +36,6 @@ ERRORS = [TimeoutError, lambda: OSError(errno.ECONNRESET, "of the application"),
 FINALIZERS = ("callback", "__repr__")
 STATE_FILES = ("storage.py", "connection_state.py", "retry.py")
 NO_ERROR = type(None)
-# Only a failing test waits that long.
-PATIENCE_S = 60
 
 
 class Cell(Persistent):
@@ -121,7 +119,7 @@ class Base(unittest.TestCase):
         return Connection(storage)
 
     def connect(self, addresses: Any = None, **options: Any) -> Connection:
-        storage = ClientStorage(addresses or self.address, **{"timeout": PATIENCE_S, **options})
+        storage = ClientStorage(addresses or self.address, **{"timeout": LIMIT_S, **options})
         self.addCleanup(storage.close)
         return Connection(storage)
 
@@ -315,7 +313,7 @@ class Signals(Base):
         client = self.connect([self.address, cluster.plain[self.slave]])
         cluster.freeze(self.slave)
         with self.raises_on_alarm(TimeoutError(), "do_handshake"):
-            ClientStorage(cluster.tls[self.slave], cluster.context(), PATIENCE_S)
+            ClientStorage(cluster.tls[self.slave], cluster.context(), LIMIT_S)
         client.storage._link.socket.shutdown(socket.SHUT_RDWR)
         self.assertRaises(ConnectionLost, client.storage.sync)
         with self.raises_on_alarm(TimeoutError(), "read"):
@@ -325,7 +323,7 @@ class Signals(Base):
 
     def test_waiting_for_a_node_to_return(self) -> None:
         with self.raises_on_alarm(TimeoutError(), "_connect"):
-            ClientStorage(f"{cluster.dir}/absent.sock", retry_for=PATIENCE_S)
+            ClientStorage(f"{cluster.dir}/absent.sock", retry_for=LIMIT_S)
 
     def test_commit_at_a_frozen_node_gets_a_note(self) -> None:
         client, error = self.connect(cluster.plain[self.slave]), TimeoutError()

@@ -3,20 +3,22 @@
 use cluster_tests::binary::packmaster;
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::permit;
+use cluster_tests::wait::LONG_LIMIT;
 
-use crate::support::common::python;
+use crate::support::common::python_within;
 use crate::support::standby::Standby;
 
 /// Runs the lines in one transaction of a stock client. Returns what they print, and the newest seq.
 fn transact(cluster: &Cluster, lines: &str) -> (String, String) {
-    let printed = python(&format!(
+    let script = format!(
         "from durus.client_storage import ClientStorage\n\
          from durus.connection import Connection\n\
          from durus.persistent_dict import PersistentDict as Dict\n\
          c = Connection(ClientStorage(address=('127.0.0.1', {})))\n\
          root = c.get_root()\n{lines}\nc.commit()",
         cluster.nodes[0].durus.port()
-    ));
+    );
+    let printed = python_within(&script, LONG_LIMIT);
     cluster.wait_level();
     (printed, cluster.committed_seq().to_string())
 }

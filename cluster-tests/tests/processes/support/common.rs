@@ -4,12 +4,14 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
 use cluster_tests::child::Limited;
 use cluster_tests::client::Client;
 use cluster_tests::cluster::Cluster;
 use cluster_tests::status::Status;
 use cluster_tests::stock;
+use cluster_tests::wait::LIMIT;
 use prost::Message;
 
 #[track_caller]
@@ -20,8 +22,17 @@ pub fn connect(to: SocketAddr) -> Client {
 /// Runs a script with stock Durus, and returns its trimmed output.
 #[track_caller]
 pub fn python(script: &str) -> String {
-    let output =
-        Command::new(stock::python()).arg("-c").arg(script).output_in_time().expect("run Python");
+    python_within(script, LIMIT)
+}
+
+/// Like `python`, for work that takes long.
+#[track_caller]
+pub fn python_within(script: &str, limit: Duration) -> String {
+    let output = Command::new(stock::python())
+        .arg("-c")
+        .arg(script)
+        .output_within(limit)
+        .expect("run Python");
     let (stdout, stderr) =
         (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "Python: {}\n{stdout}{stderr}\nin\n{script}", output.status);

@@ -76,7 +76,7 @@ fn python(python: &Path, path: Option<&Path>, script: &str, file: &Path) {
     let mut command = Command::new(python);
     command.args(["-c", script]).arg(file).env_remove("PYTHONPATH");
     path.map(|path| command.env("PYTHONPATH", path));
-    let output = command.output_in_time().expect("run Python");
+    let output = command.output_within(LONG_LIMIT).expect("run Python");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
