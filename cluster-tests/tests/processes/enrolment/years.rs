@@ -4,8 +4,8 @@
 //! is longer than any pack. After each month, libfaketime moves the clocks of all hosts. So what has a daily budget,
 //! like the verification of the archive, gets one budget in a month, and catches up in single days at the end.
 //!
-//! The packs are not accelerated, and a commit that waits for one is refused after 5 s. So the commits of a fortnight
-//! come in bursts, and a burst waits for a running pack unless the disks have room for both.
+//! Marks and packs are not accelerated, and a commit that waits for one is refused after 5 s. So the commits of a
+//! fortnight come in bursts, and each burst waits until the nodes have made room for it by themselves.
 
 use std::fs;
 use std::path::PathBuf;
@@ -15,24 +15,24 @@ use cluster_tests::disks::SmallDisk;
 use cluster_tests::fixture::print;
 use cluster_tests::python::Workload;
 use cluster_tests::wait::{self, LONG_LIMIT};
-use packmaster::admin::model::{Status, Verdict};
+use packmaster::admin::model::{DiskStatus, Status, Verdict};
 
 use super::hosts::{APP, Hosts, SERVE, Terminal};
 
 /// Durus stores this many random bytes in a record of 128 KiB.
 const PIECE_BYTES: u64 = 107_700;
+const RECORD_BYTES: u64 = 128 << 10;
 /// The live data is 20 MiB.
 const LIVE_PIECES: u64 = 160;
 const DISK_MIB: u32 = 100;
+/// What data files can use of a disk, beside the node's reserve, its small files and the commits of other clients.
+const USABLE_BYTES: u64 = 93 << 20;
 const MONTHS: u64 = 24;
 const FORTNIGHTS_IN_MONTH: u64 = 2;
 const DAYS_IN_MONTH: u64 = 31;
-const BURSTS_IN_FORTNIGHT: u64 = 4;
-/// These 5.25 MiB fit into the margin that the nodes keep for commits during a pack (`policy::pack_room`), so a pack
-/// that begins within a burst holds none of them back.
-const PIECES_IN_BURST: u64 = 42;
-/// After one more burst, the disks still have room to pack a file of this length, even if all of it is live.
-const FILE_BYTES_BEFORE_BURST_MAX: u64 = 38 << 20;
+const BURSTS_IN_FORTNIGHT: u64 = 6;
+/// A burst is less than the margin at which the nodes begin to mark and to pack, so none waits in vain.
+const PIECES_IN_BURST: u64 = 28;
 /// Reading a daily budget of 256 MiB at the default `scrub.rate` takes 16 s.
 const QUIET_DAY: Duration = Duration::from_secs(20);
 /// The codes of the problems that say that disk space is lacking.
@@ -143,11 +143,7 @@ impl Site {
     fn store_fortnight(&mut self) {
         for _ in 0..BURSTS_IN_FORTNIGHT {
             self.hosts.wait_until_within(0, "room for a burst", LONG_LIMIT, |status| {
-                status.pack.is_none()
-                    || status
-                        .nodes
-                        .iter()
-                        .all(|node| node.disk.file_bytes <= FILE_BYTES_BEFORE_BURST_MAX)
+                status.nodes.iter().all(|node| has_room_for_burst(&node.disk))
             });
             self.store(PIECES_IN_BURST);
         }
@@ -190,6 +186,18 @@ impl Site {
             self.hosts.attempt(0, "packmaster status --check")
         });
     }
+}
+
+/// Whether a burst leaves the room for a pack, so that none of its commits has to wait (`policy::pack_room`).
+fn has_room_for_burst(disk: &DiskStatus) -> bool {
+    let needed_for_pack = |live_bytes: u64| live_bytes + live_bytes / 4 + (16 << 20);
+    // While a mark or a pack is due, the node reports only the least that a pack needs. Then the whole file may count
+    // as live.
+    let is_settled = disk.pack_needs_bytes >= needed_for_pack(LIVE_PIECES * RECORD_BYTES);
+    let needed_bytes =
+        if is_settled { disk.pack_needs_bytes } else { needed_for_pack(disk.file_bytes) };
+    // A burst adds its length to the file, and five quarters of it to what a pack needs.
+    disk.file_bytes + needed_bytes + PIECES_IN_BURST * RECORD_BYTES * 9 / 4 <= USABLE_BYTES
 }
 
 fn committed_seq(status: &Status) -> u64 {
