@@ -45,7 +45,7 @@ const OTHER_STATUSES_TIMEOUT: Duration = Duration::from_millis(500);
 /// A node that greets but does not send its status within this time is skipped.
 const READ_REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// A request that is refused because of an election is repeated for this long, at this interval.
-const ELECTION_RETRY_TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const ELECTION_RETRY_TIMEOUT: Duration = Duration::from_secs(3);
 const ELECTION_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// The time for a change of master on the slowest disks that a cluster supports.
 const SLOW_DISK_EXTRA_TIMEOUT: Duration = Duration::from_millis(24 * SYNC_MS_MAX);

@@ -127,7 +127,9 @@ fn status_text(status: &StatusReport, all: bool) -> String {
     if all { render::render_full_status(status) } else { render::short_status(status) }
 }
 
-pub(super) fn fetch_status(client: &Client) -> Result<(StatusReport, serde_json::Value), Failure> {
+pub(in crate::ctl) fn fetch_status(
+    client: &Client,
+) -> Result<(StatusReport, serde_json::Value), Failure> {
     let json = client.status_raw()?;
     let mut status = decode_status(&json)?;
     if json.get("problems").is_none() {

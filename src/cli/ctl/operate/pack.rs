@@ -14,7 +14,8 @@ use packmaster_proto::admin::admin_request::Verb;
 use packmaster_server::errln;
 
 use super::promote::fetch_client_wait_ms;
-use crate::client::{Client, Failure, decode_status, unknown_outcome};
+use crate::client::{Client, ELECTION_RETRY_TIMEOUT, Failure, unknown_outcome};
+use crate::ctl::observe::status::fetch_status;
 use crate::ctl::{CtlOutput, POLL_INTERVAL, success_output};
 use crate::tools::bar_style;
 
@@ -42,7 +43,7 @@ pub(in crate::ctl) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Fai
     if args.cancel {
         return send_pack_request(client, PackVerb::Cancel);
     }
-    let report = fetch_report(client)?;
+    let report = fetch_status_after_election(client)?;
     if is_database_empty(client, &report) {
         return Ok(nothing_to_pack_output(&report.status));
     }
@@ -63,9 +64,17 @@ pub(in crate::ctl) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Fai
     result
 }
 
-fn fetch_report(client: &Client) -> Result<StatusReport, Failure> {
-    let json = client.status_raw()?;
-    Ok(StatusReport::new(decode_status(&json)?, &json))
+/// A request for a pack outlasts an election, so a status from within that election would not show what gets packed.
+fn fetch_status_after_election(client: &Client) -> Result<StatusReport, Failure> {
+    let deadline = Instant::now() + client.timeout().min(ELECTION_RETRY_TIMEOUT);
+    loop {
+        let (report, _) = fetch_status(client)?;
+        let is_available = report.status.verdict != Verdict::Unavailable;
+        if is_available || report.status.pack.is_some() || Instant::now() >= deadline {
+            return Ok(report);
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
 }
 
 /// Only the master's own word counts, since another node may not yet have heard of the first commit.
@@ -80,7 +89,7 @@ fn is_database_empty(client: &Client, report: &StatusReport) -> bool {
         return false;
     };
     is_proof(report)
-        || fetch_report(&client.only(&master.addresses.peer)).is_ok_and(|own| is_proof(&own))
+        || fetch_status(&client.only(&master.addresses.peer)).is_ok_and(|(own, _)| is_proof(&own))
 }
 
 /// Has the fields of a started and of a finished pack, since scripts read them after every success.
@@ -261,11 +270,14 @@ fn fetch_step_durations_text(client: &Client) -> Option<String> {
 
 /// The generation before the pack. If the pack was already running, its record says which one that was.
 fn generation_before_pack(before: &Status) -> u64 {
-    before.pack.as_ref().map_or_else(|| before.generation_number(), |pack| pack.generation - 1)
+    // Generation 1 comes from the first election, never from a pack.
+    let current = before.generation_number().max(1);
+    before.pack.as_ref().map_or(current, |pack| pack.generation - 1)
 }
 
+/// During an election, the file of the node that has answered stands for the master's.
 fn master_file_bytes(status: &Status) -> u64 {
-    status.master_node().map_or(0, |row| row.disk.file_bytes)
+    status.master_node().or(status.own_node()).map_or(0, |row| row.disk.file_bytes)
 }
 
 #[cfg(test)]
@@ -386,6 +398,24 @@ mod tests {
             let answer = run(&client, &Args { wait: false, cancel: false }).unwrap();
             assert!(answer.text.contains(expected), "{}", answer.text);
         }
+    }
+
+    fn before_first_election() -> ClusterView {
+        let mut view = view(1, 0, 0);
+        (view.state.mastership, view.state.opened) = (None, false);
+        view.state.generations.clear();
+        view
+    }
+
+    #[test]
+    fn the_first_election_is_not_taken_for_a_pack() {
+        let answer = wait(vec![before_first_election(), empty()]).unwrap();
+        assert!(answer.text.contains("nothing to pack"), "{}", answer.text);
+
+        let status = packmaster_core::admin::status::status;
+        let watcher = PackProgressWatcher::new(status(&before_first_election()));
+        assert!(!watcher.is_new_generation_in_use(&status(&view(1, 1, 3))));
+        assert!(watcher.is_new_generation_in_use(&status(&view(2, 2, 9))));
     }
 
     #[test]
