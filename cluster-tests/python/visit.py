@@ -37,7 +37,7 @@ class Visitor:
         self.first_master = re.search(r'(n\d) is master', welcome)[1]
         lines = welcome.split('Try next')[1].split('\n\n')[1].splitlines()
         self.export = lines.pop(0) if 'export PATH' in lines[0] else ''
-        self.commands = [line.split('  #')[0].strip() for line in lines]
+        self.commands = [line.strip() for line in lines if not line.startswith('  #')]
         self.ctl = self.commands[0].removesuffix('status --watch')
 
     def shell(self, line):
@@ -61,7 +61,7 @@ class Visitor:
         watch, pack, kill_master, promote, history, lose_disk = self.commands
         assert 'nothing to pack' in self.run(pack)
         self.watch(watch)
-        exec(self.example, {})
+        subprocess.run([sys.executable, '-c', self.example], check=True)
         self.run(kill_master)
         self.run(promote)
         assert f'{self.first_master} is down' in self.run(history)

@@ -237,9 +237,9 @@ fn python(code: &str) -> String {
 #[test]
 fn the_first_five_minutes() {
     let mut machines = Machines::new();
-    machines.exports =
-        "export PACKMASTER_NODES=127.0.0.1:3972,127.0.0.1:3973,127.0.0.1:3974".into();
     let start = block(README, "## The first five minutes");
+    let (exports, start) = start.split_once('\n').expect("two lines");
+    machines.exports = exports.into();
     let playground = machines.start("reader", &format!("{start} --port-base 2972"));
     playground.wait_for_line("Ctrl-C");
     machines.type_in(&python(&block(README, "**Commit something**")));

@@ -109,13 +109,10 @@ fn export_path_line(program: &Path, search_path: &OsStr) -> Option<String> {
     Some(format!("  export PATH={}:\"$PATH\"\n", quoted(&program.parent()?.to_string_lossy())))
 }
 
-/// The `--node` option that `ctl` needs to find these nodes, if any.
+/// Without this option, `ctl` would prefer a real database of this host to the playground.
 fn ctl_node_option(nodes: &[(&NodePlan, u32)]) -> String {
     let peers: Vec<&str> = nodes.iter().map(|(plan, _)| plan.peer.as_str()).collect();
-    // ctl tries the first three default ports by itself.
-    let usual = ["127.0.0.1:3972", "127.0.0.1:3973", "127.0.0.1:3974"];
-    let are_usual = peers.iter().all(|peer| usual.contains(peer));
-    if are_usual { String::new() } else { format!("--node {} ", peers.join(",")) }
+    format!("--node {} ", peers.join(","))
 }
 
 /// Each command works alone, and after those before it. So the lost disk, which needs a repair, comes last.
@@ -138,8 +135,7 @@ fn suggested_commands_text(nodes: &[(&NodePlan, u32)], status: &Status) -> Strin
         tries.insert(2, (promote, "make another node the master"));
         tries.insert(2, (format!("kill -9 {pid}"), "kill the master; another node takes over"));
     }
-    let width = tries.iter().map(|(command, _)| command.len()).max().unwrap_or(0);
-    tries.iter().map(|(command, what)| format!("  {command:width$}  # {what}\n")).collect()
+    tries.iter().map(|(command, what)| format!("  # {what}\n  {command}\n")).collect()
 }
 
 /// The part of a status that must change before another line is written outside a terminal.
@@ -175,14 +171,14 @@ mod tests {
             "n2 is master",
             "n3  durus 127.0.0.1:2974  http://127.0.0.1:4974/  pid 503",
             "address=(\"127.0.0.1\", 2972)",
-            "kill -9 502 ",
-            "ctl promote n3",
-            "kill -9 503; rm -rf /play/n3 ",
-            "packmaster ctl pack --wait",
+            "kill -9 502\n",
+            " promote n3",
+            "kill -9 503; rm -rf /play/n3\n",
+            "packmaster ctl --node 127.0.0.1:3972,127.0.0.1:3973,127.0.0.1:3974 pack --wait",
         ] {
             assert!(text.contains(part), "{part} is missing in\n{text}");
         }
-        assert!(!text.contains("--node"), "ctl finds these by itself");
+        assert_eq!(text.matches("packmaster ctl").count(), text.matches("ctl --node").count());
     }
 
     #[test]
