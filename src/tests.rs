@@ -136,7 +136,9 @@ fn parse(words: &[String], is_in_sentence: bool) -> Result<(), String> {
         {
             Ok(())
         }
+        // With PACKMASTER_NODES in the environment, clap reports a missing subcommand instead of showing the help.
         ErrorKind::MissingRequiredArgument
+        | ErrorKind::MissingSubcommand
         | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand
             if is_in_sentence =>
         {

@@ -20,6 +20,9 @@ use crate::wait::LIMIT;
 
 /// How much of each output the error of a limit shows.
 const SHOWN_BYTES_MAX: usize = 8000;
+/// If a child inherited these from the user, a test could act on the user's cluster.
+const VARIABLES_OF_A_REAL_CLUSTER: [&str; 3] =
+    ["PACKMASTER_NODES", "PACKMASTER_TLS", "PACKMASTER_TOKEN"];
 
 /// Runs a command, or waits for a process, until it ends. At the limit, the process and its descendants are killed, and
 /// the error names the command.
@@ -80,6 +83,11 @@ impl Running {
 
     #[expect(clippy::disallowed_methods, reason = "the process gets its guard here")]
     pub fn try_start(command: &mut Command) -> io::Result<Running> {
+        for name in VARIABLES_OF_A_REAL_CLUSTER {
+            if command.get_envs().all(|(set_by_test, _)| set_by_test != name) {
+                command.env_remove(name);
+            }
+        }
         command.spawn().map(Running)
     }
 

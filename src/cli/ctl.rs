@@ -273,7 +273,7 @@ fn success_output(reply: AdminReply) -> CtlOutput {
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser;
+    use clap::{CommandFactory, FromArgMatches, Parser};
 
     use super::*;
     use crate::client::require_success;
@@ -286,7 +286,9 @@ mod tests {
 
     fn parse(line: &str) -> Result<Args, clap::Error> {
         let words = std::iter::once("ctl").chain(line.split_whitespace());
-        Cli::try_parse_from(words).map(|cli| cli.ctl)
+        // The user may have exported PACKMASTER_NODES or PACKMASTER_TLS.
+        let command = Cli::command().mut_args(|arg| arg.env(None));
+        Cli::from_arg_matches(&command.try_get_matches_from(words)?).map(|cli| cli.ctl)
     }
 
     #[test]

@@ -285,6 +285,7 @@ fn commit() -> &'static str {
     COMMIT.get_or_init(read_commit)
 }
 
+#[expect(clippy::disallowed_methods, reason = "the limits are in a crate that depends on this one")]
 fn read_commit() -> String {
     let git = |args: &[&str]| {
         let output = std::process::Command::new("git")
