@@ -71,7 +71,7 @@ pub fn with_wrapped_help(command: clap::Command) -> clap::Command {
     }
 }
 
-/// Like [`with_wrapped_help`], for the whole program: its commands are listed in `groups`, and those of `ctl` in `ctl_groups`.
+/// Wraps the help of the whole program. Its commands are listed in `groups`, and those of `ctl` in `ctl_groups`.
 #[doc(hidden)]
 pub fn fitted_in_groups(program: Command, groups: &[Group], ctl_groups: &[Group]) -> Command {
     let program = program.mut_subcommand("ctl", |ctl| with_grouped_help(ctl, ctl_groups, WIDTH));
