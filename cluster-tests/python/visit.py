@@ -1,7 +1,7 @@
 """Starts a playground with the command in the arguments, and does what its welcome suggests, as printed.
 
-Each command runs straight after the one before it. A stock client commits after the failover and after a pack.
-Prints the commands as one line of JSON.
+Each command runs as soon as the one before it has had its effect. A stock client commits after the failover and after
+a pack. Prints the commands as one line of JSON.
 """
 import json
 import re
@@ -50,6 +50,10 @@ class Visitor:
     def status(self):
         return json.loads(self.run(self.ctl + 'status --output json'))
 
+    def has_failed_over(self):
+        status = self.status()
+        return status['verdict'] != 'unavailable' and status['master'] != self.first_master
+
     def watch(self, line):
         with subprocess.Popen(self.shell('exec ' + line), stdout=subprocess.PIPE, text=True) as watch:
             try:
@@ -63,10 +67,12 @@ class Visitor:
         self.watch(watch)
         subprocess.run([sys.executable, '-c', self.example], check=True)
         self.run(kill_master)
+        wait_until('another master', self.has_failed_over)
         self.run(promote)
-        assert f'{self.first_master} is down' in self.run(history)
+        successor = promote.split()[-1]
+        assert f'elect {successor}' in self.run(history)
 
-        connection = Connection(ClientStorage(port=int(self.ports[promote.split()[-1]])))
+        connection = Connection(ClientStorage(port=int(self.ports[successor])))
         connection.get_root()['greeting'] += ', failover'
         connection.commit()
         assert 'generation 2 is current' in self.run(pack)
