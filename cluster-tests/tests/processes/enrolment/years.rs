@@ -24,9 +24,10 @@ const PIECE_BYTES: u64 = 107_700;
 const RECORD_BYTES: u64 = 128 << 10;
 /// The live data is 20 MiB.
 const LIVE_PIECES: u64 = 160;
-const DISK_MIB: u32 = 100;
+/// The size for which the README promises that garbage never fills a disk: four times the live data plus 32 MiB.
+const DISK_MIB: u32 = 112;
 /// What data files can use of a disk, beside the node's reserve, its small files and the commits of other clients.
-const USABLE_BYTES: u64 = 93 << 20;
+const USABLE_BYTES: u64 = (DISK_MIB as u64 - 7) << 20;
 const MONTHS: u64 = 24;
 const FORTNIGHTS_IN_MONTH: u64 = 2;
 const DAYS_IN_MONTH: u64 = 31;
