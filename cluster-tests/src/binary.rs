@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use crate::child::Limited;
-use crate::stock;
+use crate::{permit, stock};
 
 /// The version and the commit of the last release before this one. To be changed after each release.
 pub const PREVIOUS: (&str, &str) = ("0.6.0", "3382f416d422e7658eec35f516b5d8e11d288c36");
@@ -77,6 +77,8 @@ pub fn release((version, commit): (&str, &str)) -> Option<PathBuf> {
         Ok(fs::remove_dir_all(source).and_then(|()| fs::remove_file(archive))?)
     });
     let dir = made.unwrap_or_else(|error| panic!("cannot build packmaster {version}: {error:#}"));
+    // Without optimization, even idle nodes keep the machine busy.
+    permit::take();
     Some(dir.join("packmaster"))
 }
 
