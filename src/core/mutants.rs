@@ -418,6 +418,11 @@ mutants! {
         "design";
     ReserveNotSynced: "the reserve keeps its blocks through a power failure", "packmaster 0.6.0";
     LostBaseAwaited: "a restore is cancelled if no node offers its base any more", "packmaster 0.6.0";
+    // Restraint of what acts by itself.
+    TurnCoversCache: "a turn at first protects only the objects of the client's conflicts", "packmaster 0.6.0";
+    TurnNeverWidens: "a turn widens after a missed object has failed the attempt", "design";
+    WideTurnsUnlimited: "wide turns take at most a fifth of the time", "packmaster 0.6.0";
+    ProgressTakenForWaiting: "a turn that was too short grows if its client was making progress", "packmaster 0.6.0";
 }
 
 #[cfg(debug_assertions)]

@@ -208,6 +208,13 @@ impl Proxy {
         self.enrollment.sessions.allow_snapshot_reads(max_ms);
     }
 
+    /// For the simulator, whose commits are small. It holds until the cluster forgets this proxy.
+    #[doc(hidden)]
+    pub fn with_large_commit_threshold(mut self, bytes: u64) -> Proxy {
+        self.enrollment.sessions = self.enrollment.sessions.with_large_commit_threshold(bytes);
+        self
+    }
+
     /// Makes a stopping proxy try to leave the cluster also if its node has no master at that moment, or if a client
     /// does not finish its command. The proxy may then need `STOP_PATIENCE_MS` longer to exit.
     pub fn always_unenroll_on_stop(&mut self) {

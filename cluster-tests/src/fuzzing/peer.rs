@@ -442,6 +442,7 @@ impl Node {
                 touched: Bytes::copy_from_slice(script.piece()),
                 has_touched: script.byte() & 1 != 0,
                 hold_ms: session,
+                least_ms: (session & 4 != 0).then_some(session / 4),
                 is_for_commit: session & 1 != 0,
                 changes_after: Some(session),
                 thread: Some(session as u32),

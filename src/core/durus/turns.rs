@@ -9,8 +9,9 @@
 //!
 //! 1. **Only rivals wait** (`OnlyRivalsWait`). A commit waits for an attempt turn only if it changes an object that the
 //!    turn protects. Up to 16 attempt turns run at once, unless their clients compete for an object.
-//! 2. **The one exception is rare.** A turn protects all objects only after one that was long enough, but has missed
-//!    an object. Such turns take at most a fifth of the time.
+//! 2. **A turn protects what was fought over** (`NoNeedlessWait`, `WideTurnsAreRare`). It is *wide*, and covers the
+//!    client's cache or all objects, only for a large commit, or after a missed object has failed an attempt
+//!    (`conflicts`). Wide turns take at most a fifth of the time (`wide_share`).
 //! 3. **Commit turns are exact** (`OnlyNodeIsExact`). One session has a commit turn at a time, and it begins at once
 //!    beside attempt turns. Its commit can be refused only if an attempt turn holds it back, or the client is too slow.
 //! 4. **A turn ends with the work that needed it** (`TurnEndsWithWork`). A failure earns one turn, and an attempt that
@@ -23,6 +24,7 @@
 //! the Python module get a `waiting_notice`.
 
 mod attempts;
+mod conflicts;
 mod contention;
 pub(super) mod delayed_syncs;
 mod queue;
@@ -31,6 +33,7 @@ mod scope;
 mod taking;
 mod waiting_notice;
 mod waits;
+mod wide_share;
 
 pub use attempts::LARGE_COMMIT_BYTES;
 pub(super) use attempts::StarvationTracker;

@@ -57,6 +57,7 @@ pub(crate) fn encode_request(request: RequestEnvelope) -> pb::ClientRequest {
             touched: encode_touched_oids(turn.scope.protected_oids.as_ref()),
             has_touched: turn.scope.protected_oids.is_some(),
             hold_ms: turn.hold_ms,
+            least_ms: Some(turn.least_ms),
             is_for_commit: turn.kind == TurnKind::Commit,
             changes_after: turn.report_changes_after.map(|seq| seq.0),
             thread: turn.thread.map(|thread| thread.0),
@@ -157,6 +158,7 @@ fn decode_turn_request(turn: &pb::Reserve) -> Result<TurnRequest, WireError> {
         session: turn.session,
         kind: if is_for_commit { TurnKind::Commit } else { TurnKind::Attempt },
         hold_ms: turn.hold_ms,
+        least_ms: turn.least_ms.unwrap_or(turn.hold_ms / 2),
         scope: TurnScope {
             protected_oids: decode_touched_oids(turn.has_touched, &turn.touched)?,
             contested_oids: turn.contested.as_deref().map(decode_oid_set).transpose()?,
@@ -271,6 +273,7 @@ mod tests {
             session: 1,
             kind: TurnKind::Attempt,
             hold_ms: 240,
+            least_ms: 7,
             scope: TurnScope::default(),
             client_name: "a client".into(),
             report_changes_after: None,

@@ -36,7 +36,7 @@ impl Sessions {
     ) -> Result<(), CloseReason> {
         let snapshot = self.readable_snapshot_seq(&self.sessions[&conn], now);
         let session = self.sessions.get_mut(&conn).expect("an open session");
-        session.starvation.on_load(&oids);
+        session.starvation.on_load(&oids, now);
         if let Some(activity) = &mut self.activity_counters {
             let Session { invalid, read_set, .. } = session;
             activity.on_load(conn, &oids, |oid| {

@@ -280,7 +280,7 @@ impl Sessions {
             session.contention.on_commit_refused();
             let written = commit.records.iter().map(|(oid, _)| *oid);
             let changed = written.filter(|oid| !session.unused_oids.contains(*oid));
-            session.starvation.add_contested_oids(changed.map(|oid| oid.0).collect());
+            session.starvation.add_contested_oids(&changed.map(|oid| oid.0).collect());
             session.starvation.on_attempt_failed(Failure::Refused, &self.limits, now);
         }
         session.next_sync_awaits_seq = session.next_sync_awaits_seq.max(changed_by);

@@ -501,6 +501,8 @@ fn a_client_with_many_conflicts_stays_connected_and_one_that_only_takes_oids_doe
         let mut records = vec![(1, record(1, b"mine"))];
         records.extend(oids.iter().map(|oid| (*oid, record(*oid, b"new"))));
         node.send(A, b"C");
+        // One turn for the attempt, and one for its commit.
+        node.give_turn();
         node.give_turn();
         node.send(A, &commit_data(&records));
         let (id, commit_id) = node.commit_id();

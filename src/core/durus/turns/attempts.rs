@@ -17,12 +17,13 @@
 //! * An attempt is *overtaken* if a rival at this node gets a turn before the client has sent its data. The next turn
 //!   is then the shortest one. The only exception is a failure of the rival that has starved longest. So slow rivals at
 //!   one node get through one after the other, and only one has a growing turn.
-//! * If a turn was twice as long as the attempt before and is too short again, the client *waits for itself*. It starts
-//!   over, without a turn.
+//! * If a turn was twice as long as the attempt before and is too short again, the client *waits for itself*, unless
+//!   it was making progress. It starts over, without a turn.
 
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
+use super::conflicts::{Conflicts, Width};
 use super::retries::{Failure, RetryPattern};
 use super::scope::TurnScope;
 use crate::delays::{RESERVATION_MS, STARVING_MS, SYNC_AT_ONCE_MS};
@@ -39,10 +40,6 @@ pub const LARGE_COMMIT_BYTES: u64 = 1 << 20;
 const TURN_GROWTH_FACTOR_MAX: u64 = 8;
 /// Replaces `TURN_GROWTH_FACTOR_MAX` after a large commit, which should not be sent in vain several times.
 const LARGE_COMMIT_TURN_GROWTH_MAX: u64 = 64;
-
-/// Greatest size of a set of objects that a turn protects: at least 400,000 oids. Of a larger cache, the turn protects
-/// only the objects that others have changed during the failed attempts.
-const PROTECTED_SET_BYTES_MAX: usize = 1 << 20;
 
 /// The recent transaction attempts of one session. They show whether its client starves and needs a turn.
 #[derive(Default, Serialize, Deserialize)]
@@ -74,11 +71,12 @@ struct TransactionAttempt {
     turn: Option<TurnScope>,
     /// When the last sync was answered, if the client has neither loaded nor committed since.
     idle_since: Option<Now>,
-    has_loaded: bool,
+    loaded_count: usize,
     /// The client has loaded an object over which it has had a conflict. So this is no other work between two attempts.
     has_loaded_contested: bool,
-    /// The attempt may have failed over an object that its turn does not protect.
-    has_turn_missed_object: bool,
+    /// The client has loaded in the second half of its turn, so it was not waiting for that turn's end.
+    has_loaded_late: bool,
+    miss: Option<Miss>,
     /// The answer to `C` has named objects that the client may have read.
     has_read_changed_objects: bool,
     has_failed: bool,
@@ -87,6 +85,15 @@ struct TransactionAttempt {
     is_overtaken: bool,
     /// When the attempt was overtaken, no rival at this node had starved longer than this session.
     was_longest_starving: bool,
+}
+
+/// An object that the attempt's turn does not protect has changed.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+enum Miss {
+    /// If the attempt fails, then because of such an object. A turn of this width would have protected it.
+    Certain(Width),
+    /// That is the cause of a failure, unless the turn had expired.
+    Possible,
 }
 
 impl TransactionAttempt {
@@ -106,10 +113,12 @@ struct FailureStreak {
     /// The time of the first failure.
     first_failure_time: Now,
     last_failure_time: Now,
-    /// Objects that others have changed, and that the client will load again.
-    contested_oids: RoaringTreemap,
-    /// It is not known which objects the client needs, so all commits must wait.
-    must_protect_all_objects: bool,
+    conflicts: Conflicts,
+    width: Width,
+    /// If an invalid load has cut the last attempt in a turn short: how many objects it had loaded.
+    cut_short_after: Option<usize>,
+    /// The next turn is twice as long again, since the attempts so far do not show how long a whole one takes.
+    is_turn_extended: bool,
     /// The turn is at least twice as long as the last attempt took.
     is_turn_doubled: bool,
 }
@@ -133,7 +142,7 @@ impl StarvationTracker {
 
     /// Whether this client has had conflicts over an object that `turn` protects.
     pub(super) fn is_rival_of(&self, turn: &TurnScope) -> bool {
-        turn.protects_any_of(&self.failure_streak.contested_oids)
+        turn.protects_any_of(self.failure_streak.conflicts.likely_contested())
     }
 
     /// What the turn of the present attempt covers, if it has one.
@@ -147,18 +156,26 @@ impl StarvationTracker {
         if !mutant!(ReservationNeverGrows) { needed_ms } else { RESERVATION_MS }
     }
 
+    /// How long the client's attempts are known to take.
+    pub(super) fn least_turn_ms(&self) -> u64 {
+        self.needed_turn_ms() / if self.failure_streak.is_turn_extended { 4 } else { 2 }
+    }
+
+    fn turn_width(&self) -> Width {
+        let covers_cache = self.is_last_commit_large || mutant!(TurnCoversCache);
+        self.failure_streak.width.max(if covers_cache { Width::Cache } else { Width::Contested })
+    }
+
+    /// Whether the attempt has a turn, and its commit could still be refused over an object that it has not used. No
+    /// commit turn lasts long enough for a large commit.
+    pub(super) fn leaves_cache_unprotected(&self, read_set: &RoaringTreemap) -> bool {
+        !self.is_last_commit_large && self.present.is_any_unprotected(read_set)
+    }
+
     /// Records that the session asks for a turn, and returns its scope. `read_set`: what the client may have read.
     pub(super) fn on_turn_requested(&mut self, read_set: &RoaringTreemap, now: Now) -> TurnScope {
         self.restart_attempt_clock(now);
-        let contested = &self.failure_streak.contested_oids;
-        let protected_oids = if self.failure_streak.must_protect_all_objects {
-            None
-        } else if read_set.serialized_size() <= PROTECTED_SET_BYTES_MAX {
-            Some(contested | read_set)
-        } else {
-            Some(contested.clone())
-        };
-        let scope = TurnScope { protected_oids, contested_oids: Some(contested.clone()) };
+        let scope = self.failure_streak.conflicts.scope(self.turn_width(), read_set);
         self.present.turn.insert(scope).clone()
     }
 
@@ -176,8 +193,9 @@ impl StarvationTracker {
 
     /// The client has sent `S`.
     pub(super) fn on_sync(&mut self, now: Now) -> TurnAtSync {
-        let TransactionAttempt { idle_since, has_loaded, has_loaded_contested, has_failed, .. } =
-            self.present;
+        let TransactionAttempt {
+            idle_since, loaded_count, has_loaded_contested, has_failed, ..
+        } = self.present;
         let has_turn = self.present.turn.is_some();
         let follows_at_once = idle_since.is_some_and(|at| now.since_ms(at) < SYNC_AT_ONCE_MS);
         self.retries.on_sync(follows_at_once);
@@ -185,7 +203,7 @@ impl StarvationTracker {
             return TurnAtSync::Continues;
         }
         self.present = TransactionAttempt::new(now);
-        let has_succeeded = has_loaded && !has_failed;
+        let has_succeeded = loaded_count > 0 && !has_failed;
         if has_succeeded && self.is_starving() && mutant!(StreakOutlivesSuccess) {
             return TurnAtSync::Begins;
         }
@@ -199,12 +217,16 @@ impl StarvationTracker {
         if is_due { TurnAtSync::Begins } else { TurnAtSync::None }
     }
 
-    pub fn on_load(&mut self, oids: &[Oid]) {
-        let contested = &self.failure_streak.contested_oids;
+    pub fn on_load(&mut self, oids: &[Oid], now: Now) {
         self.present.idle_since = None;
-        self.present.has_loaded = true;
-        self.present.has_loaded_contested |=
-            !contested.is_empty() && oids.iter().any(|oid| contested.contains(oid.0));
+        self.present.loaded_count += oids.len();
+        if self.failure_streak.failures > 0 {
+            self.present.has_loaded_contested |= self.failure_streak.conflicts.on_load(oids);
+            // The master may end the turn a little earlier than this session thinks.
+            let late_ms = self.needed_turn_ms() / 2..self.needed_turn_ms() / 8 * 7;
+            self.present.has_loaded_late |=
+                late_ms.contains(&now.since_ms(self.present.start_time));
+        }
     }
 
     /// The client has sent `C`. Returns whether that begins an attempt which needs a turn: after a failure, a client of
@@ -219,6 +241,11 @@ impl StarvationTracker {
 
     /// The attempt has succeeded, or has failed for a cause against which no turn helps.
     pub fn end_streak(&mut self) {
+        // The next streak begins with a narrow turn, which must not inherit the length of a wide one: its share of the
+        // time has no limit.
+        if self.failure_streak.width != Width::Contested && !self.is_last_commit_large {
+            self.next_turn_ms = 0;
+        }
         self.present.turn = None;
         self.failure_streak = FailureStreak::default();
         self.retries = RetryPattern::default();
@@ -248,27 +275,35 @@ impl StarvationTracker {
         if (commits || self.failure_streak.failures > 0) && !invalid.is_disjoint(read_set) {
             let changed = invalid & read_set;
             self.present.has_read_changed_objects = commits;
-            self.present.has_turn_missed_object =
-                commits && self.present.is_any_unprotected(&changed);
-            self.add_contested_oids(changed);
+            self.present.miss = self.miss_among(&changed).filter(|_| commits);
+            self.failure_streak.conflicts.add_changed(&changed);
+        }
+    }
+
+    /// What it means for the turn that these objects of the client's cache have changed.
+    fn miss_among(&self, changed: &RoaringTreemap) -> Option<Miss> {
+        let turn = self.present.turn.as_ref()?;
+        if self.turn_width() == Width::Contested {
+            // Others change a warm cache all the time. A changed contested object explains the failure.
+            (!turn.protects_any_of(changed)).then_some(Miss::Certain(Width::Cache))
+        } else {
+            (!turn.protects_all_of(changed)).then_some(Miss::Possible)
         }
     }
 
     pub fn on_invalid_load(&mut self, oid: Oid, limits: &Limits, now: Now) {
         if self.has_ever_begun_commit {
             let changed = RoaringTreemap::from([oid.0]);
-            self.present.has_turn_missed_object = self.present.is_any_unprotected(&changed);
-            self.add_contested_oids(changed);
+            let miss = Miss::Certain(self.failure_streak.conflicts.width_for(oid));
+            self.present.miss = self.present.is_any_unprotected(&changed).then_some(miss);
+            self.add_contested_oids(&changed);
             self.on_attempt_failed(Failure::InvalidLoad, limits, now);
         }
     }
 
     /// Adds objects that the next turn must protect. If they are too many, that turn will miss some.
-    pub fn add_contested_oids(&mut self, oids: RoaringTreemap) {
-        let contested = &mut self.failure_streak.contested_oids;
-        if contested.serialized_size() + oids.serialized_size() <= PROTECTED_SET_BYTES_MAX {
-            *contested |= oids;
-        }
+    pub fn add_contested_oids(&mut self, oids: &RoaringTreemap) {
+        self.failure_streak.conflicts.add_contested(oids);
     }
 
     /// The client has sent no data after `C`.
@@ -284,7 +319,7 @@ impl StarvationTracker {
     pub fn on_commit_data(&mut self, read_set: &RoaringTreemap, is_large: bool) {
         self.is_last_commit_large = is_large;
         self.present.has_sent_data = true;
-        self.present.has_turn_missed_object = self.present.is_any_unprotected(read_set);
+        self.present.miss = self.present.is_any_unprotected(read_set).then_some(Miss::Possible);
     }
 
     /// Records a failure: others have changed something that the attempt has read, or wants to read.
@@ -300,34 +335,68 @@ impl StarvationTracker {
         }
         self.failure_streak.failures = self.failure_streak.failures.saturating_add(1);
         self.failure_streak.last_failure_time = now;
+        let took_ms = now.since_ms(failed.start_time);
+        if failed.turn.is_some() && !mutant!(TurnNeverWidens) {
+            self.failure_streak.width = self.next_width(failed.miss, took_ms);
+        }
         if failed.is_overtaken && !failed.was_longest_starving {
             self.next_turn_ms = 0;
-            return;
+        } else if failed.turn.is_some() || self.is_last_commit_large {
+            self.grow_turn(&failed, failure, took_ms, limits);
         }
-        if failed.turn.is_none() && !self.is_last_commit_large {
-            return;
+    }
+
+    fn next_width(&self, miss: Option<Miss>, took_ms: u64) -> Width {
+        let width = self.turn_width();
+        match miss {
+            Some(Miss::Certain(needed)) if needed > width => needed,
+            _ if took_ms >= self.needed_turn_ms() => width,
+            Some(_) if width == Width::Contested => Width::Cache,
+            Some(_) => Width::All,
+            // If a turn over all objects has not helped, another one like it would not.
+            None => width.min(Width::Cache),
         }
-        let took_ms = now.since_ms(failed.start_time);
-        let waits_for_itself = self.failure_streak.is_turn_doubled
+    }
+
+    fn grow_turn(
+        &mut self,
+        failed: &TransactionAttempt,
+        failure: Failure,
+        took_ms: u64,
+        limits: &Limits,
+    ) {
+        let is_cut_short = failure == Failure::InvalidLoad;
+        let streak = &self.failure_streak;
+        let has_got_further = streak
+            .cut_short_after
+            .is_some_and(|count| !is_cut_short || failed.loaded_count > count);
+        let was_making_progress =
+            (failed.has_loaded_late || has_got_further) && !mutant!(ProgressTakenForWaiting);
+        let waits_for_itself = streak.is_turn_doubled
             && !self.is_last_commit_large
-            && took_ms >= self.needed_turn_ms();
+            && took_ms >= self.needed_turn_ms()
+            && !was_making_progress;
         if waits_for_itself || took_ms > self.turn_ms_max(limits) {
             self.next_turn_ms = 0;
             self.failure_streak = FailureStreak::default();
             return;
         }
-        if failed.turn.is_some() && took_ms < self.needed_turn_ms() {
-            self.failure_streak.must_protect_all_objects = failed.has_turn_missed_object;
+        // Only wide turns grow faster, since their share of the time is limited.
+        let is_extended = is_cut_short && was_making_progress && streak.width != Width::Contested;
+        let turn_ms = self.limited_turn_ms(took_ms * if is_extended { 4 } else { 2 }, limits);
+        if turn_ms > self.next_turn_ms {
+            self.next_turn_ms = turn_ms;
+            self.failure_streak.is_turn_extended = is_extended;
         }
-        self.next_turn_ms = self.next_turn_ms.max(self.sufficient_turn_ms(took_ms, limits));
         self.failure_streak.is_turn_doubled = self.next_turn_ms >= 2 * took_ms;
+        self.failure_streak.cut_short_after = is_cut_short.then_some(failed.loaded_count);
     }
 
     pub fn on_commit_stored(&mut self, limits: &Limits, now: Now) {
         self.next_turn_ms = if self.present.is_overtaken {
             0
         } else if self.present.turn.is_some() {
-            self.sufficient_turn_ms(now.since_ms(self.present.start_time), limits)
+            self.limited_turn_ms(2 * now.since_ms(self.present.start_time), limits)
         } else {
             self.next_turn_ms / 2
         };
@@ -335,10 +404,10 @@ impl StarvationTracker {
         self.end_streak();
     }
 
-    fn sufficient_turn_ms(&self, took_ms: u64, limits: &Limits) -> u64 {
+    fn limited_turn_ms(&self, wanted_ms: u64, limits: &Limits) -> u64 {
         let is_large = self.is_last_commit_large;
         let growth = if is_large { LARGE_COMMIT_TURN_GROWTH_MAX } else { TURN_GROWTH_FACTOR_MAX };
-        (2 * took_ms).min(growth * self.needed_turn_ms()).min(self.turn_ms_max(limits))
+        wanted_ms.min(growth * self.needed_turn_ms()).min(self.turn_ms_max(limits))
     }
 
     /// The longest turn. It is bounded by `command_max_ms`, for which a client of stock Durus can also stop all

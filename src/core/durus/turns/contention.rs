@@ -73,7 +73,7 @@ impl Contention {
     }
 
     /// Counts a commit that begins. Returns the length of its turn, if it takes one.
-    pub fn take_commit_turn_ms(&mut self, is_only_node: bool) -> Option<u64> {
+    pub fn take_commit_turn_ms(&mut self, is_only_node: bool, is_starving: bool) -> Option<u64> {
         let is_contended = self.commits_left_with_turn > 0;
         if is_contended {
             self.commits_left_with_turn -= 1;
@@ -83,7 +83,7 @@ impl Contention {
                 self.turns_after_refusal /= 2;
             }
         }
-        ((is_contended || is_only_node) && !self.is_client_too_slow_for_turn)
+        ((is_contended || is_only_node || is_starving) && !self.is_client_too_slow_for_turn)
             .then(|| self.turn_duration_ms(is_only_node))
     }
 

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::scope::TurnScope;
 use super::waiting_notice::ClientThread;
 use super::waits::AwaitedTurn;
+use super::wide_share::WideTurnShare;
 use crate::delays::RESERVATION_MS;
 use crate::durus::oids::{ExistsFn, SessionKey};
 use crate::durus::requests::ForwardedCommit;
@@ -20,8 +21,6 @@ const WAITING_REQUESTS_MAX: usize = 16_384;
 /// Limits for the work of comparing attempt turns: how many run at once, and how far into the queue the next may be.
 const RUNNING_ATTEMPTS_MAX: usize = 16;
 const COMPARED_REQUESTS_MAX: usize = 64;
-/// After an attempt turn that protects all objects, the next such turn waits this many times as long as it has lasted.
-const REST_TO_TURN_RATIO: u64 = 4;
 
 /// How much of a transaction a turn covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,6 +49,8 @@ pub struct TurnRequest {
     pub kind: TurnKind,
     /// How long the turn lasts at most, once it is granted.
     pub hold_ms: u64,
+    /// A shorter attempt turn is of no use.
+    pub least_ms: u64,
     pub scope: TurnScope,
     /// The answer should name the objects that have changed after this transaction.
     pub report_changes_after: Option<Seq>,
@@ -63,8 +64,8 @@ impl TurnRequest {
         self.kind == TurnKind::Attempt
     }
 
-    fn stops_all_commits(&self) -> bool {
-        self.is_attempt() && self.scope.protects_all_objects()
+    fn is_wide_attempt(&self) -> bool {
+        self.is_attempt() && self.scope.is_wide()
     }
 }
 
@@ -138,8 +139,7 @@ pub struct TurnQueue<A> {
     has_any_turn_ended: bool,
     /// How many commit turns in a row have expired.
     expired_in_a_row: u32,
-    /// No attempt turn that protects all objects begins before this time, in microseconds of the monotonic clock.
-    rest_ends_us: u64,
+    wide_share: WideTurnShare,
 }
 
 impl<A> Default for TurnQueue<A> {
@@ -149,7 +149,7 @@ impl<A> Default for TurnQueue<A> {
             waiting: VecDeque::new(),
             has_any_turn_ended: false,
             expired_in_a_row: 0,
-            rest_ends_us: 0,
+            wide_share: WideTurnShare::default(),
         }
     }
 }
@@ -213,13 +213,14 @@ impl<A> TurnQueue<A> {
         std::mem::take(&mut self.has_any_turn_ended)
     }
 
+    fn count_wide_turns(&mut self, now: Now) {
+        let wide = self.running_turns(now).filter(|granted| granted.turn.request.is_wide_attempt());
+        self.wide_share.count(wide.map(GrantedTurn::ends_us).max(), now);
+    }
+
     fn mark_expired_turns(&mut self, now: Now) {
+        self.count_wide_turns(now);
         for granted in self.granted_turns.iter_mut().filter(|granted| !granted.has_expired) {
-            if granted.turn.request.stops_all_commits() {
-                let until_us = now.mono_us.min(granted.ends_us());
-                let lasted_us = until_us.saturating_sub(granted.granted_at.mono_us);
-                self.rest_ends_us = until_us + REST_TO_TURN_RATIO * lasted_us;
-            }
             if !granted.is_running(now) {
                 granted.has_expired = true;
                 self.has_any_turn_ended = true;
@@ -276,6 +277,7 @@ impl<A> TurnQueue<A> {
             delayed_commit_count: 0,
             awaited_since: None,
         });
+        self.count_wide_turns(now);
         self.granted_turns.last().map(|granted| &granted.turn)
     }
 
@@ -283,7 +285,7 @@ impl<A> TurnQueue<A> {
     fn may_attempt_begin(&self, place: usize, now: Now) -> bool {
         let request = &self.waiting[place].request;
         let must_rest =
-            |request: &TurnRequest| request.stops_all_commits() && now.mono_us < self.rest_ends_us;
+            |request: &TurnRequest| self.wide_share.is_used_up(now) && request.is_wide_attempt();
         let running = self.running_turns(now).map(|granted| &granted.turn.request);
         let earlier = self.waiting.range(..place).map(|turn| &turn.request);
         let mut others = running.chain(earlier.filter(|other| !must_rest(other)));
@@ -357,8 +359,7 @@ impl<A> TurnQueue<A> {
 
 /// How long the master lets a turn last, if the setting `turn.max` allows `max_ms`. None: the turn would not help.
 pub fn allowed_turn_ms(request: &TurnRequest, max_ms: u64) -> Option<u64> {
-    // A client asks for twice the time that its attempts take.
-    let is_too_short = request.is_attempt() && request.hold_ms / 2 > max_ms;
+    let is_too_short = request.is_attempt() && request.least_ms > max_ms;
     if max_ms == 0 || is_too_short || mutant!(TurnsHoldNothing) {
         return None;
     }

@@ -41,9 +41,12 @@ pub(in crate::durus) enum CommandAwaitingTurn {
 impl Session {
     /// Counts a commit that begins. Returns the length of its commit turn, if it takes one.
     fn take_commit_turn_ms(&mut self, is_only_node: bool) -> Option<u64> {
-        // A master before 0.6.0 would end an attempt turn for it. The only node is its own master.
-        let may_take = self.has_synced && (self.requested_turn.is_none() || is_only_node);
-        may_take.then(|| self.contention.take_commit_turn_ms(is_only_node)).flatten()
+        let is_cache_exposed = self.starvation.leaves_cache_unprotected(&self.read_set);
+        let may_take =
+            self.has_synced && (self.requested_turn.is_none() || is_only_node || is_cache_exposed);
+        may_take
+            .then(|| self.contention.take_commit_turn_ms(is_only_node, is_cache_exposed))
+            .flatten()
     }
 }
 
@@ -147,6 +150,7 @@ impl Sessions {
             session: conn.0,
             kind: TurnKind::Commit,
             hold_ms,
+            least_ms: 0,
             scope: TurnScope {
                 protected_oids: session.read_set_if_small(ATTACHED_READ_SET_BYTES_MAX),
                 contested_oids: None,
@@ -169,6 +173,7 @@ impl Sessions {
             session: conn.0,
             kind: TurnKind::Attempt,
             hold_ms: session.starvation.needed_turn_ms(),
+            least_ms: session.starvation.least_turn_ms(),
             scope: session.starvation.on_turn_requested(&session.read_set, now),
             report_changes_after: (then == CommandAwaitingTurn::Commit)
                 .then_some(self.change_log.last_seq()),

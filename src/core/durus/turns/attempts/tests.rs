@@ -238,10 +238,17 @@ fn a_large_commit_gets_a_turn_after_one_refusal() {
 }
 
 #[test]
-fn the_turn_of_a_client_with_a_large_cache_protects_only_that_cache() {
+fn a_turn_protects_the_cache_only_after_an_object_of_it_has_failed_the_attempt() {
     let mut node = starving();
     let cache = RoaringTreemap::from_iter((0..100_000).map(|nth| 10 + 100 * nth));
     node.sessions.sessions.get_mut(&A).unwrap().read_set |= &cache;
+    for changed in [&[1, 10][..], &[1, 110], &[210]] {
+        assert_eq!(served(&mut node, b"S").unwrap().oids, Some([1].into()));
+        served(&mut node, &load(1));
+        node.others_change(changed);
+        assert!(served(&mut node, b"C").is_some(), "a commit turn covers the cache");
+        served(&mut node, &[0; 4]);
+    }
     let protected = served(&mut node, b"S").unwrap().oids.unwrap();
     assert!(protected == cache | RoaringTreemap::from([1]));
 }

@@ -18,6 +18,7 @@ fn turn(of: u64) -> QueuedTurn<u64> {
         session: of,
         kind: TurnKind::Commit,
         hold_ms: RESERVATION_MS,
+        least_ms: 0,
         scope: TurnScope::default(),
         client_name: format!("client {of}").into(),
         report_changes_after: None,
@@ -32,10 +33,10 @@ impl QueuedTurn<u64> {
         self
     }
 
-    /// A long attempt turn of a client that has also read the root.
+    /// A long attempt turn that protects only this object.
     fn starving_for(mut self, oid: u64) -> Self {
         self.request.scope.contested_oids = Some([oid].into());
-        self.protecting(&[0, oid]).lasting(TurnKind::Attempt, 1000)
+        self.protecting(&[oid]).lasting(TurnKind::Attempt, 1000)
     }
 
     fn lasting(mut self, kind: TurnKind, hold_ms: u64) -> Self {
@@ -188,7 +189,7 @@ fn a_thread_never_waits_for_its_own_turn() {
 fn attempt_turns_wait_only_for_rivals_and_the_older_one_wins() {
     let mut turns = Queue::default();
     for (of, oid) in [(1, 7), (2, 7), (3, 8)] {
-        turns.enqueue_request(turn(of).starving_for(oid), at(0));
+        turns.enqueue_request(turn(of).starving_for(oid).protecting(&[0, oid]), at(0));
     }
     assert_eq!([(); 3].map(|()| begin(&mut turns, 0)), [Some(1), Some(3), None]);
     assert!(!held(&mut turns, 1, &[0], 1) && held(&mut turns, 3, &[0], 1));
@@ -198,19 +199,18 @@ fn attempt_turns_wait_only_for_rivals_and_the_older_one_wins() {
 }
 
 #[test]
-fn turns_that_protect_everything_take_a_fifth_of_the_time_and_are_not_passed() {
+fn a_wide_turn_is_passed_only_while_it_waits_for_its_share_of_the_time() {
     let mut turns = Queue::default();
-    for of in [1, 2] {
-        turns.enqueue_request(turn(of).lasting(TurnKind::Attempt, 100), at(0));
-    }
-    turns.enqueue_request(turn(3).starving_for(7).lasting(TurnKind::Attempt, 450), at(0));
-    assert_eq!([0, 99, 100].map(|ms| begin(&mut turns, ms)), [Some(1), None, Some(3)]);
-    turns.enqueue_request(turn(4).starving_for(8), at(500));
-    assert_eq!([500, 550].map(|ms| begin(&mut turns, ms)), [None, Some(2)]);
-    turns.enqueue_request(turn(5).lasting(TurnKind::Attempt, 100), at(600));
-    assert_eq!(begin(&mut turns, 650), Some(4));
+    turns.enqueue_request(turn(1).lasting(TurnKind::Attempt, 3000), at(0));
+    turns.enqueue_request(turn(2).starving_for(7).protecting(&[7, 8]), at(0));
+    turns.enqueue_request(turn(3).starving_for(7).lasting(TurnKind::Attempt, 3500), at(0));
+    assert_eq!([0, 2999, 3000].map(|ms| begin(&mut turns, ms)), [Some(1), None, Some(3)]);
+    turns.enqueue_request(turn(4).starving_for(8), at(6000));
+    assert_eq!([6000, 6500].map(|ms| begin(&mut turns, ms)), [None, Some(2)]);
+    turns.enqueue_request(turn(5).lasting(TurnKind::Attempt, 100), at(7000));
+    assert_eq!(begin(&mut turns, 7500), Some(4));
     turns.end_turn_of_session(session(4), 2);
-    assert_eq!([1049, 1050].map(|ms| begin(&mut turns, ms)), [None, Some(5)]);
+    assert_eq!([11_999, 12_000].map(|ms| begin(&mut turns, ms)), [None, Some(5)]);
 }
 
 #[test]
@@ -253,8 +253,12 @@ fn many_stalled_clients_do_not_get_the_full_time_each() {
 
 #[test]
 fn the_setting_shortens_turns_and_denies_those_that_cannot_help() {
-    let allowed =
-        |kind, hold_ms, max_ms| allowed_turn_ms(&turn(1).lasting(kind, hold_ms).request, max_ms);
+    let allowed = |kind, hold_ms, max_ms| {
+        allowed_turn_ms(
+            &TurnRequest { kind, hold_ms, least_ms: hold_ms / 2, ..turn(1).request },
+            max_ms,
+        )
+    };
     assert_eq!(allowed(TurnKind::Commit, 0, 1000), Some(RESERVATION_MS));
     assert_eq!(allowed(TurnKind::Commit, 500, 0), None);
     assert_eq!(allowed(TurnKind::Attempt, 2000, 1000), Some(1000));
