@@ -40,6 +40,7 @@ pub mod synced;
 pub mod table_file;
 pub mod task;
 pub mod view;
+mod waiting_tasks;
 pub mod whole;
 
 pub use block_table::BlockSums;
@@ -150,6 +151,11 @@ impl DiskError {
             DiskError::NoSpace { needed, .. } => Some(*needed),
             _ => self.is_no_space().then_some(disk_space::START_BYTES),
         }
+    }
+
+    /// Whether the operation may be repeated once there is space. A failed sync never is.
+    pub(crate) fn is_write_without_space(&self) -> bool {
+        self.is_no_space() && !self.is_failed_sync()
     }
 
     /// Whether the error means that the disk is full or that this user's quota is used up.
@@ -287,8 +293,12 @@ pub trait Disk: Send + Sync {
     fn under(&self) -> Option<&dyn Disk> {
         None
     }
-    /// Number of bytes that can still be written.
+    /// An estimate of how many bytes can still be written.
     fn free_bytes(&self) -> Result<u64, DiskError>;
+    /// Whether the file has another hard link, so that removing `name` frees no space.
+    fn has_other_link(&self, _name: &str) -> bool {
+        false
+    }
     /// Sets a few empty files with blocks aside, as far as there is space. `list` does not return them.
     fn refill_spare_files(&self) {}
     /// Replaces or creates `name` with such a file, if there is one with blocks for `bytes`. Returns whether it did.

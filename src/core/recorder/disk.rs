@@ -50,6 +50,7 @@ impl Disk for RecordedHandle<dyn Disk> {
         set_link(name: &str, target: &str) -> Result<(), DiskError>;
         read_link(name: &str) -> Result<Option<String>, DiskError>;
         free_bytes() -> Result<u64, DiskError>;
+        has_other_link(name: &str) -> bool;
         refill_spare_files();
         take_spare_file(name: &str, bytes: u64) -> bool;
     }

@@ -220,6 +220,10 @@ impl Disk for CheckedDisk {
         self.disk.refill_spare_files();
     }
 
+    fn has_other_link(&self, name: &str) -> bool {
+        self.disk.has_other_link(name)
+    }
+
     fn take_spare_file(&self, name: &str, bytes: u64) -> bool {
         !is_data_file_name(name) && self.disk.take_spare_file(name, bytes)
     }

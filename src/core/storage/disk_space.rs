@@ -13,11 +13,20 @@ const FILE_BYTES: usize = 12;
 /// Bytes needed in addition to the failed write: for the start and the first seconds after it.
 pub const START_BYTES: u64 = 4 << 20;
 
+/// Time after which the space of a removed file of this length can be written to. Another thread closes a large file.
+pub fn removal_ms(bytes: u64) -> u64 {
+    1000 + 2 * (bytes >> 20)
+}
+
 /// Creates the file, or records that nothing is needed any more.
 pub fn create_or_clear_record(disk: &dyn Disk) -> Result<(), DiskError> {
     if !disk.exists(FILE_NAME)? {
         return whole::write_without_dir_sync(disk, FILE_NAME, &encode(0));
     }
+    clear_record(disk)
+}
+
+pub(super) fn clear_record(disk: &dyn Disk) -> Result<(), DiskError> {
     if free_bytes_needed_to_start(disk) == 0 { Ok(()) } else { overwrite_needed_bytes(disk, 0) }
 }
 

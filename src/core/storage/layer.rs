@@ -128,6 +128,9 @@ impl<L: DiskLayer> Disk for L {
     fn free_bytes(&self) -> Result<u64, DiskError> {
         self.disk().free_bytes()
     }
+    fn has_other_link(&self, name: &str) -> bool {
+        self.disk().has_other_link(name)
+    }
 }
 
 impl<L: FileLayer> DiskFile for L {

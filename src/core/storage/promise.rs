@@ -58,7 +58,7 @@ pub fn write(disk: &dyn Disk, epoch: Epoch) -> Result<(), DiskError> {
         return replace_file_atomically(disk, epoch);
     }
     let file = disk.open(NAME)?;
-    file.write_at(0, &encode_both_copies(epoch))?;
+    super::reserve::overwrite(disk, &*file, 0, &encode_both_copies(epoch))?;
     file.sync()
 }
 

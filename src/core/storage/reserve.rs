@@ -110,15 +110,11 @@ pub(crate) fn write_new_file(
 ) -> Result<Arc<dyn DiskFile>, DiskError> {
     let fill = |file: Arc<dyn DiskFile>| write(&*file).map(|()| file);
     match disk.create(name).and_then(fill) {
-        Err(error) if lacks_space(&error) && disk.take_spare_file(name, bytes) => {
+        Err(error) if error.is_write_without_space() && disk.take_spare_file(name, bytes) => {
             disk.open(name).and_then(fill)
         }
         written => written,
     }
-}
-
-fn lacks_space(error: &DiskError) -> bool {
-    error.is_no_space() && !error.is_failed_sync()
 }
 
 /// Takes back what the reserve has given up, as far as there is space.
@@ -155,6 +151,16 @@ pub(crate) fn retry_with_reserve<T>(
     retry_with_reserve_down_to(disk, 0, change)
 }
 
+/// Overwrites bytes of a small file. A file system that copies on write needs space even for that.
+pub(crate) fn overwrite(
+    disk: &dyn Disk,
+    file: &dyn DiskFile,
+    offset: u64,
+    bytes: &[u8],
+) -> Result<(), DiskError> {
+    retry_with_reserve(disk, || file.write_at(offset, bytes))
+}
+
 /// Like `retry_with_reserve`, but leaves `kept_bytes` in the reserve.
 pub(crate) fn retry_with_reserve_down_to<T>(
     disk: &dyn Disk,
@@ -164,7 +170,8 @@ pub(crate) fn retry_with_reserve_down_to<T>(
     let mut piece_bytes = FIRST_RELEASE_BYTES;
     loop {
         let result = change();
-        if !result.as_ref().is_err_and(lacks_space) || !release_space(disk, piece_bytes, kept_bytes)
+        if !result.as_ref().is_err_and(DiskError::is_write_without_space)
+            || !release_space(disk, piece_bytes, kept_bytes)
         {
             return result;
         }

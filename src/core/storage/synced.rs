@@ -159,9 +159,14 @@ fn write_record(
     let file = disk.open(SYNCED)?;
     match (slots, newest) {
         (SlotsToOverwrite::One, Some(newest)) => {
-            file.write_at(((1 - newest.slot) * SLOT_LEN) as u64, &note.encode_slot(count))?;
+            super::reserve::overwrite(
+                disk,
+                &*file,
+                ((1 - newest.slot) * SLOT_LEN) as u64,
+                &note.encode_slot(count),
+            )?;
         }
-        _ => file.write_at(0, &both())?,
+        _ => super::reserve::overwrite(disk, &*file, 0, &both())?,
     }
     file.sync()
 }

@@ -3,7 +3,8 @@
 //! The core emits these tasks, and the shell or the simulator executes them on one thread in order, with a
 //! `DiskTaskExecutor`. Because of the order, a promise is durable only after everything that was appended before it. A
 //! failed task is never repeated: the contents of the disk are unknown until the file is read again. Only a write that
-//! finds no space is repeated within its task, with space from the reserve (`reserve`).
+//! finds no space is repeated within its task, with space from the reserve (`reserve`). If that is not enough for an
+//! append, it waits for the removal of files (`waiting_tasks`).
 
 use std::iter::Peekable;
 use std::sync::Arc;
@@ -13,7 +14,10 @@ use serde::{Deserialize, Serialize};
 
 use super::block_repair::{self, BlockPatch, RepairOutcome};
 use super::loss::{self, LossBound};
-use super::{Disk, DiskError, DiskFile, disk_space, file_check, promise, reserve, synced, whole};
+use super::{
+    Disk, DiskError, DiskFile, disk_space, file_check, promise, reserve, synced, waiting_tasks,
+    whole,
+};
 use crate::types::{Epoch, Generation};
 
 const JOINED_WRITE_BYTES_MAX: usize = 1 << 20;
@@ -147,16 +151,51 @@ pub fn perform(
 #[derive(Default)]
 pub struct DiskTaskExecutor {
     first_failure: Option<String>,
+    waits_for_space: bool,
+    /// An append that has found no space, and all tasks after it.
+    waiting: Vec<(u64, DiskTask)>,
 }
 
 impl DiskTaskExecutor {
+    /// An executor for a node. If an append finds no space, its error is not its last result: that task and all later
+    /// ones wait, and are tried again whenever a removal of data files arrives.
+    pub fn waiting_for_space() -> DiskTaskExecutor {
+        DiskTaskExecutor { waits_for_space: true, ..DiskTaskExecutor::default() }
+    }
+
     /// Whether a task has failed.
     pub fn is_broken(&self) -> bool {
-        self.first_failure.is_some()
+        self.first_failure.is_some() || !self.waiting.is_empty()
     }
 
     /// Executes the tasks in order. Returns one result for each, with its number.
     pub fn perform(
+        &mut self,
+        disk: &dyn Disk,
+        tasks: Vec<(u64, DiskTask)>,
+    ) -> Vec<(u64, Result<DiskTaskResult, DiskError>)> {
+        if self.waiting.is_empty() {
+            return self.perform_in_order(disk, tasks);
+        }
+        let may_have_space =
+            tasks.iter().any(|(_, task)| waiting_tasks::removes_only_data_files(task));
+        self.waiting.extend(tasks);
+        if !may_have_space {
+            return Vec::new();
+        }
+        let mut tasks = std::mem::take(&mut self.waiting);
+        let moot = waiting_tasks::put_removals_first(&mut tasks);
+        let mut results =
+            Vec::from_iter(moot.into_iter().map(|number| (number, Ok(DiskTaskResult::Nothing))));
+        results.extend(self.perform_in_order(disk, tasks));
+        if !self.is_broken() {
+            // If this fails, the next start checks for a little more space than it needs.
+            let _ = disk_space::clear_record(disk);
+        }
+        results
+    }
+
+    fn perform_in_order(
         &mut self,
         disk: &dyn Disk,
         tasks: Vec<(u64, DiskTask)>,
@@ -171,9 +210,18 @@ impl DiskTaskExecutor {
                 continue;
             }
             if let DiskTask::Append { file, offset, bytes } = task {
-                let (numbers, bytes) = join_appends((number, bytes), &file, offset, &mut tasks);
+                let (numbers, parts) =
+                    take_adjacent_appends((number, bytes), &file, offset, &mut tasks);
+                let bytes = if parts.len() == 1 { parts[0].clone() } else { parts.concat().into() };
                 match write_append_using_reserve(disk, &*file, offset, &bytes) {
                     Ok(()) => written.extend(numbers.iter().map(|number| (*number, file.clone()))),
+                    Err(error) if self.waits_for_space && error.is_write_without_space() => {
+                        sync_appended_files(&mut written, &mut results, broken);
+                        results.push((number, Err(error)));
+                        self.waiting
+                            .extend(numbers.into_iter().zip(appends_of(parts, &file, offset)));
+                        self.waiting.extend(tasks.by_ref());
+                    }
                     Err(error) => {
                         let why = error.to_string();
                         *broken = Some(why.clone());
@@ -226,13 +274,13 @@ fn write_append_using_reserve(
     Err(disk_space::note_if_full(disk, error, bytes.len() as u64))
 }
 
-/// Joins consecutive appends to one file, so that they are written at once. Returns their numbers and all bytes.
-fn join_appends(
+/// Takes consecutive appends to one file, so that they are written at once. Returns their numbers and their bytes.
+fn take_adjacent_appends(
     first: (u64, Bytes),
     file: &Arc<dyn DiskFile>,
     offset: u64,
     tasks: &mut Peekable<std::vec::IntoIter<(u64, DiskTask)>>,
-) -> (Vec<u64>, Bytes) {
+) -> (Vec<u64>, Vec<Bytes>) {
     let (number, bytes) = first;
     let mut numbers = vec![number];
     let mut len = bytes.len();
@@ -248,8 +296,20 @@ fn join_appends(
         len += bytes.len();
         parts.push(bytes);
     }
-    let bytes = if parts.len() == 1 { parts.remove(0) } else { parts.concat().into() };
-    (numbers, bytes)
+    (numbers, parts)
+}
+
+/// The tasks that write these parts one after the other, beginning at `end`.
+fn appends_of(
+    parts: Vec<Bytes>,
+    file: &Arc<dyn DiskFile>,
+    mut end: u64,
+) -> impl Iterator<Item = DiskTask> {
+    parts.into_iter().map(move |bytes| {
+        let offset = end;
+        end += bytes.len() as u64;
+        DiskTask::Append { file: file.clone(), offset, bytes }
+    })
 }
 
 /// Syncs each written file once, and then reports the appends as done.
