@@ -1,6 +1,7 @@
 //! The trait `storage::Disk` on a real directory.
 
 pub mod destination;
+pub mod free_space;
 mod hash_behind;
 pub mod last;
 mod owner;

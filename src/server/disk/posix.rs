@@ -68,6 +68,7 @@ enum CreationPermissions {
 struct SharedDiskState {
     root: PathBuf,
     swap_guard: super::owner::DirectorySwapGuard,
+    free_space: super::free_space::FreeSpaceMeter,
     open_files: Mutex<OpenFilesAndDirtyDirs>,
     file_closed_signal: Condvar,
     /// Locked while directories are synced. Contains the first error: after that, nothing is known about any directory.
@@ -409,9 +410,11 @@ impl Disk for PosixDisk {
     }
 
     fn free_bytes(&self) -> Result<u64, DiskError> {
-        let stat = rustix::fs::statvfs(&self.root)
-            .map_err(|error| to_disk_error("measure", &self.root)(error.into()))?;
-        Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
+        self.shared.free_space.free_bytes(&self.root).map_err(to_disk_error("measure", &self.root))
+    }
+
+    fn has_other_link(&self, name: &str) -> bool {
+        fs::symlink_metadata(self.root.join(name)).is_ok_and(|meta| meta.nlink() > 1)
     }
 
     fn refill_spare_files(&self) {
@@ -455,7 +458,7 @@ impl SharedDiskState {
         let meta = file.metadata();
         if meta.is_ok_and(|meta| meta.nlink() == 0 && meta.len() >= BACKGROUND_CLOSE_BYTES_MIN) {
             self.run_test_hook(TestHookPoint::ClosingBehind, Path::new(""));
-            release::close_in_background(file);
+            release::close_in_background(file, self.root.clone());
         }
     }
 

@@ -7,6 +7,7 @@
 
 use std::fs::File;
 use std::num::NonZeroU64;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread::{Builder, sleep};
 use std::time::{Duration, Instant};
@@ -24,9 +25,15 @@ pub(crate) fn drop_in_background(large: Box<dyn Send>) {
     spawn_release_thread(move || drop(large));
 }
 
-/// Closes a file that has no name any more.
-pub(super) fn close_in_background(file: Arc<File>) {
-    spawn_release_thread(move || evict_from_page_cache(&file));
+/// Closes a file that was removed from `dir`.
+pub(super) fn close_in_background(file: Arc<File>, dir: PathBuf) {
+    spawn_release_thread(move || {
+        let len = file.metadata().map_or(0, |meta| meta.len());
+        evict_from_page_cache(&file);
+        drop(file);
+        // If this fails, the space shows later.
+        let _ = super::free_space::count_removed_file(&dir, len);
+    });
 }
 
 fn spawn_release_thread(work: impl FnOnce() + Send + 'static) {

@@ -222,7 +222,7 @@ impl Machine for RecordedCore {
 
 fn write_recording_file(data: &Path, name: &str, parts: &[Bytes]) -> io::Result<PathBuf> {
     let space = rustix::fs::statvfs(data)?;
-    if space.f_bavail * space.f_frsize < FREE_DISK_BYTES_MIN {
+    if crate::disk::free_space::available_bytes(&space) < FREE_DISK_BYTES_MIN {
         return Err(io::Error::other(
             "less than 2 GiB of disk space is free; `packmaster ctl record` fetches the recording from a running node",
         ));

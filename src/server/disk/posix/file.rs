@@ -21,6 +21,9 @@ use rustix::io::{Errno, ReadWriteFlags};
 use super::blocks::HeldBlocks;
 use super::{SYNC_OBSERVER, SharedDiskState, TestHookPoint, flock, to_disk_error, unlock};
 
+/// Blocks are allocated in pieces of this size. Btrfs frees a piece only when the file has lost all of it.
+const ALLOCATED_PIECE_BYTES: u64 = 128 << 10;
+
 /// One open file description, which all handles share.
 pub(super) struct SharedOpenFile {
     descriptor: RwLock<DescriptorAndInode>,
@@ -204,16 +207,17 @@ impl DiskFile for PosixFile {
     }
 
     fn allocate(&self, offset: u64, len: u64) -> Result<(), DiskError> {
-        if len == 0 {
-            return Ok(());
-        }
-        match fallocate(self.open_file.file(), FallocateFlags::empty(), offset, len) {
-            Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INTR) => {
-                self.write_at(offset, &vec![0; len as usize])
+        for start in (offset..offset + len).step_by(ALLOCATED_PIECE_BYTES as usize) {
+            let piece_bytes = ALLOCATED_PIECE_BYTES.min(offset + len - start);
+            match fallocate(self.open_file.file(), FallocateFlags::empty(), start, piece_bytes) {
+                Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INTR) => {
+                    self.write_at(start, &vec![0; piece_bytes as usize])?
+                }
+                allocated => allocated
+                    .map_err(|error| to_disk_error("allocate", &self.path)(error.into()))?,
             }
-            Err(error) => Err(to_disk_error("allocate", &self.path)(error.into())),
-            Ok(()) => Ok(()),
         }
+        Ok(())
     }
 
     fn truncate(&self, len: u64) -> Result<(), DiskError> {

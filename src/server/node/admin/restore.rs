@@ -91,7 +91,7 @@ impl RestoreHandler {
             return fs::remove_file(path);
         }
         let space = rustix::fs::statvfs(&self.directory)?;
-        if space.f_bavail.saturating_mul(space.f_frsize) < UPLOAD_FREE_DISK_BYTES_MIN {
+        if crate::disk::free_space::available_bytes(&space) < UPLOAD_FREE_DISK_BYTES_MIN {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let mut file = if upload.offset == 0 {

@@ -20,8 +20,9 @@ use packmaster_core::disk_space::{needed_for_base, reserve_bytes_for_commits};
 use packmaster_core::types::bytes_text;
 use packmaster_proto::admin::Generations;
 use packmaster_proto::admin::admin_request::Verb;
+use packmaster_server::disk::free_space::available_bytes;
 use packmaster_server::system::parent;
-use rustix::fs::{FallocateFlags, FileType, StatVfs, fallocate, fstat, fstatvfs, statvfs};
+use rustix::fs::{FallocateFlags, FileType, fallocate, fstat, fstatvfs, statvfs};
 
 use crate::client::Client;
 use crate::client::host::processes_and_services;
@@ -205,10 +206,6 @@ fn has_free_bytes(
 fn free_bytes(file: BorrowedFd<'_>) -> Option<u64> {
     let is_file = FileType::from_raw_mode(fstat(file).ok()?.st_mode).is_file();
     fstatvfs(file).ok().filter(|disk| is_file && disk.f_blocks > 0).as_ref().map(available_bytes)
-}
-
-fn available_bytes(disk: &StatVfs) -> u64 {
-    disk.f_bavail.saturating_mul(disk.f_frsize)
 }
 
 #[cfg(test)]
