@@ -177,6 +177,24 @@ impl Client {
         require_success(self.send_with_election_retry(verb, true)?)
     }
 
+    /// Like `change`, but waits for as long as the node measures its garbage, and calls `on_wait` if that takes long.
+    pub(crate) fn change_after_measuring(
+        &self,
+        verb: Verb,
+        on_wait: impl FnOnce(),
+    ) -> Result<AdminReply, Failure> {
+        let mut on_wait = Some(on_wait);
+        loop {
+            let reply = self.send_with_election_retry(verb.clone(), true)?;
+            if refusal_code(&reply) != RefusalCode::Measuring {
+                return require_success(reply);
+            }
+            if let Some(on_wait) = on_wait.take() {
+                on_wait();
+            }
+        }
+    }
+
     /// Like `change`, but a node's refusal is returned as its reply.
     pub(super) fn request_change_unchecked(&self, verb: Verb) -> Result<AdminReply, Failure> {
         self.send_to_any_node(verb, true)
@@ -192,12 +210,18 @@ impl Client {
         self.send_with_election_retry(verb, false)
     }
 
-    /// Sends a request, and repeats it while an election may be in progress. A refused request has changed nothing.
+    /// Sends a request, and repeats it while an election may be in progress, or the node measures its garbage. A
+    /// refused request has changed nothing.
     fn send_with_election_retry(&self, verb: Verb, is_change: bool) -> Result<AdminReply, Failure> {
-        let deadline = Instant::now() + self.timeout.min(ELECTION_RETRY_TIMEOUT);
+        let began = Instant::now();
         loop {
             let reply = self.send_to_any_node(verb.clone(), is_change)?;
-            if refusal_code(&reply) != RefusalCode::Election || Instant::now() >= deadline {
+            let patience = match refusal_code(&reply) {
+                RefusalCode::Election => self.timeout.min(ELECTION_RETRY_TIMEOUT),
+                RefusalCode::Measuring => self.timeout,
+                _ => return Ok(reply),
+            };
+            if began.elapsed() >= patience {
                 return Ok(reply);
             }
             thread::sleep(ELECTION_RETRY_INTERVAL);

@@ -85,7 +85,9 @@ pub use rescue::{disk_uuid_after_rescue, is_successor};
 pub use settings::{
     ARCHIVE, ARCHIVE_RECIPIENT, ARCHIVE_URL, PACK_ON_LOW_SPACE, Settings, check as check_setting,
 };
-pub(crate) use state::{BuiltBase, LastPackEnd, Pack, PackMarkResult, PendingElection};
+pub(crate) use state::{
+    BuiltBase, HistoryEntry, LastPackEnd, Pack, PackMarkResult, PendingElection,
+};
 pub use state::{
     ElectionPhase, GenerationRecord, Mastership, Member, MemberConfig, Reason, Role, State,
     VOTES_MIN,

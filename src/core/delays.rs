@@ -250,11 +250,18 @@ pub(crate) const LOW_SPACE_CHECK_EVERY_MS: u64 = 100;
 pub(crate) const SPACE_FREED_AFTER_PACK_MS: u64 = 1000;
 /// While disk space is low, a file that has changed is marked again after this time at the earliest.
 pub(crate) const GARBAGE_MARK_AGAIN_MS: u64 = 3000;
+/// The first pause after a mark that has led to no pack, and the longest one.
+pub(crate) const FRUITLESS_MARK_PAUSE_MS: u64 = 10_000;
+pub(crate) const FRUITLESS_MARK_PAUSE_MS_MAX: u64 = 3_600_000;
+/// How often a write that has found no space is repeated, while the space of a removed file is on its way.
+pub(crate) const WRITE_AGAIN_MS: u64 = 20;
 
 // ---- a node that is behind ----
 
 /// If every way to reach the current generation has failed, all are tried again after this long.
 pub const REBASE_AGAIN_MS: u64 = 1000;
+/// The longest pause after rebases that could not write their base.
+pub(crate) const REBASE_AGAIN_MS_MAX: u64 = 60_000;
 /// Another node must be the better archiver for this long before it takes over from an archiver that still answers.
 pub const ARCHIVER_PATIENCE_MS: u64 = 1000;
 /// A node that could not write to the archive is passed over for this long, so a dead store does not fill the history.

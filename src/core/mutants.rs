@@ -419,10 +419,22 @@ mutants! {
     ReserveNotSynced: "the reserve keeps its blocks through a power failure", "packmaster 0.6.0";
     LostBaseAwaited: "a restore is cancelled if no node offers its base any more", "packmaster 0.6.0";
     // Restraint of what acts by itself.
+    UnmarkedFileAwaited: "without known garbage, commits keep only the room to pack a quarter", "packmaster 0.6.0";
+    QuarterRoomTaken: "commits wait for a mark before they take the room to pack a quarter of the disk", "design";
+    LargeLiveDataAwaited: "commits wait for no mark if the last one has found more than a quarter live", "design";
+    AwaitedJobThrottled: "an automatic job ignores pack.rate while commits wait for it", "packmaster 0.6.0";
+    MarkPauseNeverGrows: "marks that find too little garbage become rare", "packmaster 0.6.0";
+    LastRoomTakenUnmarked: "the pause between marks ends when a fifth of the remaining room is gone", "design";
+    PackPauseNeverGrows: "packs that fail become rare", "design";
+    PauseOutlastsNewRoom: "the pause after failed packs ends when a voter has gained room", "packmaster 0.6.0";
+    RoomHandoverNotCounted: "repeated handovers for room count as failed packs", "packmaster 0.6.0";
+    MasterWithoutRoomBuilds: "a master without room for its base hands over at the switch", "design";
     TurnCoversCache: "a turn at first protects only the objects of the client's conflicts", "packmaster 0.6.0";
     TurnNeverWidens: "a turn widens after a missed object has failed the attempt", "design";
     WideTurnsUnlimited: "wide turns take at most a fifth of the time", "packmaster 0.6.0";
     ProgressTakenForWaiting: "a turn that was too short grows if its client was making progress", "packmaster 0.6.0";
+    BaseKeptOnFullDisk: "a node gives up an unfinished base when a write finds no space", "packmaster 0.6.0";
+    OlderFileKeptOnFullDisk: "a node gives up older files when a write finds no space", "packmaster 0.6.0";
 }
 
 #[cfg(debug_assertions)]

@@ -6,6 +6,7 @@
 pub mod commit_space;
 pub mod disk_space;
 pub mod eligible;
+pub mod failed_packs;
 pub mod keep;
 pub mod links;
 pub mod low_space;
@@ -13,4 +14,5 @@ pub mod pack_room;
 pub mod pack_start;
 pub mod patience;
 pub mod quorums;
+pub mod retry_pause;
 pub mod way_back;

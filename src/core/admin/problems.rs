@@ -15,6 +15,7 @@ mod data;
 mod full;
 mod load;
 mod nodes;
+mod pauses;
 mod peers;
 mod proxies;
 pub(super) mod space;
@@ -77,6 +78,8 @@ pub const PROBLEM_KINDS: &[ProblemKind] = &[
     problem_kind(DISK_SLOW_CODE, Warning, load::find_slow_disks),
     problem_kind("proxy_silent", Info, proxies::find_silent_proxies),
     problem_kind("pack_failed", Info, load::find_failed_pack),
+    problem_kind("packs_paused", Info, pauses::find_paused_packs),
+    problem_kind("measuring_paused", Info, pauses::find_paused_marks),
     problem_kind("commits_slow", Info, load::find_slow_commits),
     problem_kind("turn_awaited", Info, load::find_awaited_turns),
     problem_kind("many_conflicts", Info, load::find_many_conflicts),

@@ -26,6 +26,7 @@ use crate::control::{AUTOMATIC, ElectionPhase, LOW_SPACE_LEVEL, Member};
 use crate::delays::{FENCE_AGAIN_MS, PROPOSE_AGAIN_MS, RetryTimer};
 use crate::plausible::EPOCH_AHEAD_MAX;
 use crate::policy::commit_space;
+use crate::policy::failed_packs::room_handover_reason;
 use crate::policy::quorums::reports_needed;
 use crate::types::{BootId, Epoch, Generation, NodeId, Now, PackId};
 
@@ -503,16 +504,24 @@ impl Controller {
         if view.state.master() != Some((master, BootId(beat.boot))) || beat.failing.is_empty() {
             return false;
         }
-        // The election would cancel the pack that is about to free space.
-        if view.state.pack().is_some() && commit_space::is_low_disk_sole_failure(beat) {
+        // The election would cancel the pack that is about to free space, or repeat one that has not helped.
+        let do_commits_fit = commit_space::is_low_disk_sole_failure(beat);
+        if do_commits_fit
+            && (view.state.pack().is_some()
+                || self.pack_scheduler.pause.delays_work_for_space(view))
+        {
             return false;
         }
-        let why = format!("{} reports: {}", member_name(view, master), beat.failing);
+        let mut why = format!("{} reports: {}", member_name(view, master), beat.failing);
         let target = match beat.space.map_or(0, |space| space.wanted_bytes) {
             0 => view.best_in_sync(master, |_| true),
             bytes => view.best_successor_with_space(master, beat.file_bytes.saturating_add(bytes)),
         };
         let Some(target) = target else { return false };
+        if commit_space::is_healthy_except_for_space(beat) {
+            why = room_handover_reason(&why);
+            self.pack_scheduler.pause.record_try(view);
+        }
         self.outage_start = Some(view.now);
         self.start_election(view, Reason::MasterFailing, Some(target), AUTOMATIC, &why, out);
         true

@@ -10,6 +10,7 @@
 //! no backups, and no node catches up. So it waits neither for the allowed pack hours nor for a second copy.
 
 mod low_space;
+mod pause;
 
 use std::collections::BTreeMap;
 
@@ -23,6 +24,7 @@ use crate::control::{
 };
 use crate::delays::{BUILDER_PATIENCE_MS, PACK_TURN_AGAIN_MS, RetryTimer};
 use crate::policy::disk_space;
+use crate::policy::failed_packs::FailedPacks;
 use crate::policy::pack_start::{self, Purpose, Start};
 use crate::replication::quorum::majority;
 use crate::types::{NodeId, Now, PackId};
@@ -33,6 +35,7 @@ pub(super) struct PackScheduler {
     active_pack: ActivePackSchedule,
     /// The end of the last pack, and when this leader first saw it.
     last_pack_end: Option<(LastPackEnd, Now)>,
+    pub(super) pause: pause::PackPause,
     last_reported_obstacle: String,
     /// Since when there has been damage that a pack would remove.
     removable_damage_since: Option<Now>,
@@ -69,13 +72,14 @@ impl ActivePackSchedule {
         let tried_ms = self.handover_started_at.map_or(0, |since| view.now.since_ms(since));
         let (master, _) = view.state.master()?;
         let hands_over = Settings::of(view.state).hand_over || pack.is_outvoted(master);
-        if !hands_over || tried_ms >= 3 * view.straggler_ms() {
+        if tried_ms >= 3 * view.straggler_ms() {
             return None;
         }
         let stays = view.state.maintenance().is_paused(master);
         view.best_in_sync(master, |id| {
-            pack.ready.contains(&id) && view.is_free_of_maintenance(id) && !stays
+            hands_over && pack.ready.contains(&id) && view.is_free_of_maintenance(id) && !stays
         })
+        .or_else(|| low_space::successor_of_master_without_room(view, pack))
     }
 
     fn update_build_progress(&mut self, view: &ControllerView<'_>, pack: &Pack) {
@@ -105,6 +109,7 @@ impl Controller {
         let scheduler = &mut self.pack_scheduler;
         if scheduler.last_pack_end.is_none_or(|(known, _)| known != rested) {
             scheduler.last_pack_end = Some((rested, view.now));
+            scheduler.pause.first_seen(FailedPacks::of(view.state), view.now);
         }
         // Another pack of the same generation may have begun since the last call. Nothing of the old one counts for it.
         let pack_id = view.state.pack().map(|pack| pack.id);
@@ -124,8 +129,7 @@ impl Controller {
             return;
         };
         self.pack_scheduler.active_pack.update_build_progress(view, pack);
-        if self.replace_master_without_room(view, pack, out)
-            || pack.mark_result.is_none()
+        if pack.mark_result.is_none()
             || self.cancel_hopeless_pack(view, pack, out)
             || self.fence_for_switch_if_ready(view, pack, out)
         {
@@ -348,6 +352,8 @@ impl Controller {
         let out_of_hours = out_of_hours && !self.needs_pack_to_remove_damage(view);
         if self.is_master_open_long_enough(view)
             && !out_of_hours
+            && !(FailedPacks::of(view.state).is_last_a_handover
+                && self.pack_scheduler.pause.delays_work_for_space(view))
             && let Ok(start) = view.pack_facts().check_start(Purpose::Pack)
         {
             self.start_pack(view, start, asked_by.to_owned(), out);
@@ -423,12 +429,11 @@ impl Controller {
     }
 
     /// Whether enough time has passed since the last pack. The pause is longer after a failed pack.
-    fn is_pause_between_packs_over(&self, view: &ControllerView<'_>) -> bool {
+    fn is_pause_between_packs_over(&mut self, view: &ControllerView<'_>) -> bool {
         let Some(rested_ms) = self.ms_since_last_pack(view) else { return false };
-        let failed_ms = if view.state.rested().failed { view.timing.pack_failed_ms } else { 0 };
         let is_urgent = self.needs_pack_to_remove_damage(view);
         let distance_ms = if is_urgent { 0 } else { Settings::of(view.state).min_distance_ms };
-        rested_ms >= distance_ms.max(failed_ms)
+        rested_ms >= distance_ms && !self.pack_scheduler.pause.delays_other_packs(view)
     }
 
     fn start_pack(
@@ -438,6 +443,7 @@ impl Controller {
         asked_by: String,
         out: &mut Vec<ControllerAction>,
     ) {
+        self.pack_scheduler.pause.record_try(view);
         if let Start::AfterHandover(successors) = start {
             self.hand_over_for_pack(view, &successors, out);
             return;

@@ -56,7 +56,7 @@ const POLL_PASSES_MAX: usize = 8;
 
 /// The polls of one pass: first those for the replicated state, then data, then clients, and last the messages to other
 /// nodes.
-const HANDLER_POLLS: [fn(&mut Core); 24] = [
+const HANDLER_POLLS: [fn(&mut Core); 25] = [
     |core| local_file::emit_durable_event_if_due(&mut core.cx),
     Core::poll_raft,
     |core| voter::end_rollback_check_if_proved(&mut core.cx),
@@ -77,6 +77,7 @@ const HANDLER_POLLS: [fn(&mut Core); 24] = [
         let waiting = space.map(|space| space.commits_waiting_for_space(&core.cx));
         core.generations.poll_old_files_and_space(waiting.unwrap_or_default(), &mut core.cx);
     },
+    |core| core.scrub.send_rate_limits_to_shell(core.generations.job_rate(&core.cx), &mut core.cx),
     |core| core.scrub.poll_scrub(core.generations.is_rebasing_or_fetching(), &mut core.cx),
     |core| core.role.poll_master(core.generations.is_fetching_tail(), &mut core.cx),
     |core| core.clients.poll_sessions_and_requests(&mut core.cx),
@@ -423,7 +424,10 @@ impl Core {
             }
             Handler::AnyNode | Handler::Leader => {
                 let own = heartbeat_for_own_status(self);
-                return self.admin.on_admin(request, message, &own, &mut self.cx);
+                match self.generations.refuse_pack_while_measuring(&message, &own, &self.cx) {
+                    Some(refusal) => return self.cx.answer_request(request, refusal),
+                    None => return self.admin.on_admin(request, message, &own, &mut self.cx),
+                }
             }
             Handler::Session
             | Handler::Salvage
@@ -440,11 +444,16 @@ impl Core {
     pub(super) fn on_disk_done(&mut self, task: u64, result: Result<DiskTaskResult, DiskError>) {
         use DiskTaskPurpose as Purpose;
         let cx = &mut self.cx;
+        if let Err(error) = &result
+            && cx.tasks.is_append(task)
+            && error.is_write_without_space()
+        {
+            return self.generations.on_append_lacks_space(error, cx);
+        }
         let Some(purpose) = local_file::finish_disk_task(task, cx) else { return };
         let done = match result {
             Ok(done) => done,
             Err(_) if mutant!(FailedSyncIgnored) => DiskTaskResult::Nothing,
-            Err(error) if purpose.is_append() => return stop::on_append_failed(&error, cx),
             Err(error) => return stop::on_disk_failed(&error, cx),
         };
         match purpose {

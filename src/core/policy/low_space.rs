@@ -26,7 +26,8 @@ pub struct SpaceFacts {
 }
 
 impl SpaceFacts {
-    pub fn has_room_for_pack(&self) -> bool {
+    #[cfg(test)]
+    fn has_room_for_pack(&self) -> bool {
         self.capacity_bytes >= self.file_bytes + needed_for_base(self.live_bytes)
     }
 

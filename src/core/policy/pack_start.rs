@@ -233,7 +233,7 @@ pub fn damage_content(beat: &Beat) -> Option<DamageContent> {
 }
 
 /// Checks that the node could build the smallest pack of the master's file.
-fn check_room(beat: &Beat, master: &Beat) -> Result<(), SpaceShortage> {
+pub fn check_room(beat: &Beat, master: &Beat) -> Result<(), SpaceShortage> {
     let room_bytes = disk_space::capacity_bytes(beat).saturating_sub(master.file_bytes);
     let needed_bytes = disk_space::least_needed_for_base(disk_space::live_bytes(master));
     disk_space::check_free_bytes(room_bytes, needed_bytes)

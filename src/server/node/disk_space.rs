@@ -7,14 +7,17 @@
 //! tries again when there is enough. If the start fails although there is enough space (because of inodes or a quota),
 //! it tries less and less often, since each attempt reads the whole file.
 //!
-//! Before it waits, the start gets most of the reserve (`storage::reserve`). No other file is removed to free space.
+//! Before it waits, the start gets most of the reserve (`storage::reserve`). Then the node removes the files that it
+//! can do without, one at a time.
 
 use std::time::{Duration, Instant};
 
-use packmaster_core::storage::{Disk, disk_space, reserve};
+use packmaster_core::node::least_needed_file;
+use packmaster_core::storage::{Disk, DiskError, disk_space, reserve};
 use slog::{Logger, info, warn};
 
 use crate::config::Config;
+use crate::disk::free_space;
 use crate::disk::posix::PosixDisk;
 use crate::runtime::backoff::Backoff;
 use crate::runtime::startup;
@@ -63,12 +66,17 @@ pub fn retry_while_disk_full<T, E: MaybeDiskFullError>(
             retry = if was_waiting { retry.doubled() } else { retry };
             tried = Some(Instant::now());
         }
+        if !is_waiting && remove_least_needed_file(config, log).unwrap_or(false) {
+            tried = None;
+            continue;
+        }
         if !is_waiting {
             let free = free();
             let place = config.data.display();
+            let cause = if free >= needed { " A quota or the inodes may be used up." } else { "" };
             let word = format!(
-                "the disk is full: {needed} bytes are needed in {place}, but {free} are free. This node waits and \
-                 starts as soon as there is enough space"
+                "the disk is full: {needed} bytes are needed in {place}, but {free} are free.{cause} This node waits \
+                 and starts as soon as there is enough space"
             );
             warn!(log, "{}", word; "why" => &why);
             startup::set_stage_waiting(&word);
@@ -76,6 +84,20 @@ pub fn retry_while_disk_full<T, E: MaybeDiskFullError>(
         }
         std::thread::sleep(FREE_SPACE_POLL_INTERVAL);
     }
+}
+
+/// Returns whether there was such a file, after its space has had the time to become free.
+fn remove_least_needed_file(config: &Config, log: &Logger) -> Result<bool, DiskError> {
+    let disk = PosixDisk::new(&config.data).private();
+    let _lock = disk.lock()?;
+    let Some(name) = least_needed_file(&disk, config.node)? else { return Ok(false) };
+    let bytes = disk.open(&name)?.len()?;
+    warn!(log, "the disk is full: removing a file that this node can do without"; "file" => &name, "bytes" => bytes);
+    disk.remove(&name)?;
+    std::thread::sleep(Duration::from_millis(disk_space::removal_ms(bytes)));
+    // If this fails, the space shows later.
+    let _ = free_space::count_removed_file(&config.data, u64::MAX);
+    Ok(true)
 }
 
 #[cfg(test)]

@@ -90,7 +90,7 @@ pub fn start_disk_worker(
     to_core: InputSender,
     syncs: Arc<DiskSyncActivity>,
 ) -> io::Result<Worker<Vec<(u64, DiskTask)>>> {
-    let mut performer = DiskTaskExecutor::default();
+    let mut performer = DiskTaskExecutor::waiting_for_space();
     let work = move |tasks: Receiver<Vec<(u64, DiskTask)>>| {
         let mut several = false;
         while let Ok(mut batch) = tasks.recv() {

@@ -7,7 +7,7 @@ use packmaster_core::admin::model::sentences::{parse_pack_step_durations, withou
 use packmaster_core::admin::model::{PackStatus, Status, StatusReport, Verdict};
 use packmaster_core::admin::render;
 use packmaster_core::admin::render::{bytes, milliseconds};
-use packmaster_core::control::{AUTOMATIC, DecisionKind};
+use packmaster_core::control::{AUTOMATIC, DecisionKind, Requester};
 use packmaster_proto::admin;
 use packmaster_proto::admin::PackVerb;
 use packmaster_proto::admin::admin_request::Verb;
@@ -56,12 +56,37 @@ pub(in crate::ctl) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Fai
         Some(pack) => {
             errln!("a pack is already running (asked for by {}): following it", pack.asked_by)
         }
-        None => errln!("{}", send_pack_request(client, PackVerb::Start)?.text),
+        None => errln!("{}", start_pack_to_follow(client)?),
     }
     let mut follow = PackProgressWatcher::new(before);
     let result = follow.wait_for_pack_end(client);
     follow.progress_bar.finish_and_clear();
     result
+}
+
+/// Returns a line that says what has started.
+fn start_pack_to_follow(client: &Client) -> Result<String, Failure> {
+    let start = Verb::Pack(admin::Pack { verb: PackVerb::Start.into() });
+    let on_wait = || {
+        errln!(
+            "searching for garbage, to see whether a pack fits; the setting pack.rate limits the speed"
+        )
+    };
+    match client.change_after_measuring(start, on_wait) {
+        Ok(reply) => Ok(success_output(reply).text),
+        // What the search has found can start an automatic pack.
+        Err(Failure::Refused(_)) if client.status().is_ok_and(|now| has_automatic_pack(&now)) => {
+            Ok("an automatic pack has just started: following it".to_owned())
+        }
+        Err(failure) => Err(failure),
+    }
+}
+
+fn has_automatic_pack(status: &Status) -> bool {
+    status
+        .pack
+        .as_ref()
+        .is_some_and(|pack| matches!(Requester::of(&pack.asked_by), Requester::Cluster(_)))
 }
 
 /// A request for a pack outlasts an election, so a status from within that election would not show what gets packed.
@@ -163,8 +188,11 @@ impl PackProgressWatcher {
             return Ok(None);
         }
         if let Some(who) = &now.pack_again {
+            let lacks_space =
+                now.problems.iter().any(|problem| problem.code == "no_space_for_pack");
+            let when = if lacks_space { " when there is disk space for it" } else { "" };
             self.print_message(&format!(
-                "cancelled by an election; it starts again automatically (asked for by {who})"
+                "cancelled by an election; it starts again automatically{when} (asked for by {who})"
             ));
             return Ok(None);
         }

@@ -12,14 +12,14 @@ use crate::control::{ARCHIVE_URL, LOW_SPACE_LEVEL, PACK_ON_LOW_SPACE, State};
 use crate::next_step::{NextStep, ctl};
 use crate::policy::commit_space;
 use crate::policy::disk_space::{self, SpaceShortage};
+use crate::policy::failed_packs::FailedPacks;
 use crate::policy::keep::why_was_kept_text;
-use crate::policy::pack_room::consecutive_failed_packs;
 use crate::policy::pack_start::{PackFacts, Purpose, SpaceCause};
 use crate::types::NodeId;
 
 const DAY_MS: u64 = 86_400_000;
 /// One failure may have been bad luck, and the next attempt follows within seconds.
-const PACK_FAILURES_BEFORE_WARNING: usize = 2;
+const PACK_FAILURES_BEFORE_WARNING: u32 = 2;
 
 /// How much space a node lacks for a pack. None also while the numbers of a node of 0.5.0 do not tell.
 pub(in crate::admin) fn shortage(view: &ClusterView, member: &Member) -> Option<SpaceShortage> {
@@ -41,7 +41,10 @@ fn is_waiting_for_base(view: &ClusterView, beat: &Beat) -> bool {
 pub(super) fn find_no_space_for_pack(facts: &Facts<'_>) -> Vec<Finding> {
     let finding = |(member, beat): (&Member, &Beat)| {
         let why = shortage(facts.view, member)?.to_string();
-        let text = format!("No pack fits: {} {why}.{}", member.name, sizes_text(beat));
+        let mut text = format!("No pack fits: {} {why}.{}", member.name, sizes_text(beat));
+        if beat.pack_space.is_some_and(|space| space.mark_pause_ms > 0) {
+            text += " If you have just deleted many objects, run `packmaster ctl pack --wait`.";
+        }
         let advice = NodeLocation::new(facts.view, member).check_space(why);
         Some(Finding::new(text, advice).about(&member.name))
     };
@@ -144,7 +147,7 @@ fn why_not_automatic(
         let advice = ctl("pack --wait", "frees space now; or enlarge the disk of that node");
         return Some(("a learner starts a pack only when its disk is full".to_owned(), advice));
     }
-    let failures = consecutive_failed_packs(state.history().map(|entry| entry.kind()));
+    let failures = FailedPacks::of(state).count;
     (failures >= PACK_FAILURES_BEFORE_WARNING).then(|| {
         let advice =
             ctl("history", "shows why; fix that cause, and run `packmaster ctl pack --wait`");

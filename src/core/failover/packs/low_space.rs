@@ -1,20 +1,15 @@
 //! The pack that disk space calls for (`policy::pack_start`).
 //!
-//! The leader adds no state of its own to what the heartbeats say, so a change of the leader neither repeats nor delays
-//! the pack.
+//! The heartbeats and the history decide, so a change of the leader neither repeats nor delays the pack.
 
 use packmaster_proto::control::{Beat, Reason};
 
 use crate::control::{AUTOMATIC, Pack, Requester};
 use crate::failover::controller::{Controller, ControllerAction, ControllerView, member_name};
 use crate::policy::disk_space;
-use crate::policy::pack_room::consecutive_failed_packs;
-use crate::policy::pack_start::{Purpose, SpaceCause, Start};
+use crate::policy::failed_packs::room_handover_reason;
+use crate::policy::pack_start::{self, Purpose, SpaceCause, Start};
 use crate::types::{NodeId, bytes_text};
-
-/// The wait after a failed pack is 4 times as long with each failure, and reaches `Timing::pack_failed_ms` after this
-/// many more.
-const FAILURES_UNTIL_FULL_BACKOFF: usize = 3;
 
 impl Controller {
     /// Starts a pack if disk space calls for one. Returns true if it did.
@@ -40,7 +35,7 @@ impl Controller {
             return false;
         }
         let may_begin = (is_at_once || self.is_master_open_long_enough(view))
-            && self.ms_since_last_pack(view).is_some_and(|rested_ms| rested_ms >= wait_ms(view));
+            && !self.pack_scheduler.pause.delays_work_for_space(view);
         if may_begin {
             let asked_by = Requester::Cluster(Some(&cause_text(view, cause))).to_string();
             self.start_pack(view, start, asked_by, out);
@@ -48,39 +43,25 @@ impl Controller {
         may_begin
     }
 
-    /// Replaces the master of a pack if the others have room to build, and it has none. The election interrupts the
-    /// pack, which then starts again. Returns true if it made a decision.
-    pub(super) fn replace_master_without_room(
-        &mut self,
-        view: &ControllerView<'_>,
-        pack: &Pack,
-        out: &mut Vec<ControllerAction>,
-    ) -> bool {
-        let Some((master, _)) = view.state.master() else { return false };
-        let has_to_build = view.heartbeat(master).and_then(disk_space::reported_sizes).is_some()
-            && !pack.built_bases.contains_key(&master);
-        if !has_to_build || view.state.restoring().is_some() || view.state.paused() {
-            return false;
-        }
-        match view.pack_facts().check_room_on_majority() {
-            Ok(Start::AfterHandover(successors)) => self.hand_over_for_pack(view, &successors, out),
-            _ => false,
-        }
-    }
-
-    /// Returns false if none of the successors can take over at present.
+    /// Does nothing if none of the successors can take over at present.
     pub(super) fn hand_over_for_pack(
         &mut self,
         view: &ControllerView<'_>,
         successors: &[NodeId],
         out: &mut Vec<ControllerAction>,
-    ) -> bool {
-        let Some((master, _)) = view.state.master() else { return false };
+    ) {
+        let Some((master, _)) = view.state.master() else { return };
         let is_fit = |id, _: &Beat| successors.contains(&id);
-        let Some(target) = view.best_successor_where(master, is_fit) else { return false };
+        let Some(target) = view.best_successor_where(master, is_fit) else { return };
         let why = format!("{} has no disk space for the pack", member_name(view, master));
-        self.start_election(view, Reason::Promote, Some(target), AUTOMATIC, &why, out);
-        true
+        self.start_election(
+            view,
+            Reason::Promote,
+            Some(target),
+            AUTOMATIC,
+            &room_handover_reason(&why),
+            out,
+        );
     }
 }
 
@@ -96,14 +77,23 @@ fn cause_text(view: &ControllerView<'_>, cause: SpaceCause) -> String {
     }
 }
 
-/// How long no pack begins after the end of the last one.
-fn wait_ms(view: &ControllerView<'_>) -> u64 {
-    if !view.state.rested().failed {
-        return 0;
+/// The node that takes over at the switch, if the master has no room to build. An earlier handover would cancel the
+/// pack, and on a shared disk the next master would fare no better.
+pub(super) fn successor_of_master_without_room(
+    view: &ControllerView<'_>,
+    pack: &Pack,
+) -> Option<NodeId> {
+    let (master, _) = view.state.master()?;
+    let beat = view.heartbeat(master)?;
+    let lacks_room = disk_space::reported_sizes(beat).is_some()
+        && pack_start::check_room(beat, beat).is_err()
+        && !pack.built_bases.contains_key(&master);
+    if !lacks_room || view.state.restoring().is_some() || mutant!(MasterWithoutRoomBuilds) {
+        return None;
     }
-    let failures = consecutive_failed_packs(view.state.history().map(|entry| entry.kind()));
-    let repeated = failures.saturating_sub(1);
-    view.timing.pack_failed_ms >> (2 * FAILURES_UNTIL_FULL_BACKOFF.saturating_sub(repeated))
+    view.best_successor_where(master, |id, beat| {
+        pack.ready.contains(&id) && pack_start::may_take_over(view.state, id, beat)
+    })
 }
 
 #[cfg(test)]
@@ -161,13 +151,30 @@ mod tests {
         let [ControllerAction::Propose(Kind::Fence(fence))] = &decided[..] else {
             panic!("{decided:?}")
         };
-        assert_eq!((fence.target, &*fence.why), (2, "n1 has no disk space for the pack"));
+        assert_eq!(
+            (fence.target, &*fence.why),
+            (2, "n1 has no disk space for the pack (handover for room)")
+        );
+    }
+
+    #[test]
+    fn commits_wait_for_no_pause_until_three_packs_have_failed() {
+        let mut fixture = due_on_n2();
+        fixture.heartbeat_mut(1).pack_space =
+            Some(SpaceReport { holds_commits: true, ..SpaceReport::default() });
+        for _ in 0..3 {
+            let start = proposed_pack(&mut fixture).unwrap();
+            fixture.ok(start);
+            fixture.ok(Kind::PackCancel(PackCancel { generation: 2, ..PackCancel::default() }));
+            fixture.controller.reset();
+        }
+        assert_eq!(proposed_pack(&mut fixture), None);
     }
 
     #[test]
     fn each_failure_delays_the_next_pack_longer_also_under_a_new_leader() {
         let mut fixture = due_on_n2();
-        for wait_s in [9, 37, 149, 599, 599] {
+        for wait_s in [9, 18, 37, 74, 149, 299, 599, 599] {
             let start = proposed_pack(&mut fixture).unwrap();
             fixture.ok(start);
             fixture.ok(Kind::PackCancel(PackCancel { generation: 2, ..PackCancel::default() }));

@@ -2,7 +2,11 @@
 
 pub mod base_fetch;
 pub mod fetch_server;
+mod full_disk;
+pub mod full_start;
+mod garbage_marks;
 mod growth;
+mod mark_request;
 pub mod new_base;
 mod old_files;
 pub mod outdated_file;
@@ -19,6 +23,7 @@ use std::cmp::Ordering;
 use packmaster_proto::control::{Beat, NodeReport, SpaceReport};
 use serde::{Deserialize, Serialize};
 
+use crate::control::Requester;
 use crate::node::handlers::generations::base_fetch::BaseFetch;
 use crate::node::handlers::generations::fetch_server::BaseFetchServer;
 use crate::node::handlers::generations::old_files::OldFiles;
@@ -33,7 +38,7 @@ use crate::pack::JobOutcome;
 use crate::replica::seal_of;
 use crate::replication::wire;
 use crate::storage::task::{FIRST, generation_of};
-use crate::types::{Chain, Generation};
+use crate::types::{Chain, Generation, Now};
 
 const BUILDING_FILE_PREFIX: &str = "building";
 
@@ -141,6 +146,10 @@ pub struct GenerationHandler {
     /// The files of older generations on the disk, open or not.
     old_files: OldFiles,
     space: SpaceWatch,
+    /// When an append last found no space, unless the disk has been told to repeat it.
+    append_failed_at: Option<Now>,
+    /// How many rebases in a row could not write their base.
+    unwritten_base_count: u32,
     /// A generation, and how many bytes of unreachable objects a mark has found in its file.
     generation_and_dead_bytes: (Generation, u64),
 }
@@ -171,6 +180,7 @@ impl GenerationHandler {
 
     pub fn on_generation_switched(&mut self, cx: &mut Context) {
         self.room_wait = None;
+        self.unwritten_base_count = 0;
         self.space.on_generation_switched(cx);
         self.old_files.rescan_directory_soon();
     }
@@ -183,9 +193,23 @@ impl GenerationHandler {
         jobs.filter(|_| is_urgent && !mutant!(UrgentJobStarves)).collect()
     }
 
+    /// The setting `pack.rate`, or 0 for no limit while commits wait for work that nobody has asked for.
+    pub fn job_rate(&self, cx: &Context) -> u64 {
+        let is_automatic = || {
+            cx.control
+                .pack()
+                .is_none_or(|pack| matches!(Requester::of(&pack.asked_by), Requester::Cluster(_)))
+        };
+        let is_lifted = cx.settings.rate != 0 && self.space.are_commits_held(cx) && is_automatic();
+        if is_lifted && !mutant!(AwaitedJobThrottled) { 0 } else { cx.settings.rate }
+    }
+
     /// A job has ended. The pack, rebase or fetch that started it may have ended before.
     pub fn on_job_done(&mut self, purpose: GenerationJob, done: JobDone, cx: &mut Context) {
         let job = done.job_id;
+        if matches!(purpose, GenerationJob::NewBase) && full_disk::has_job_lacked_space(&done) {
+            self.old_files.remove_next_file(cx);
+        }
         match purpose {
             GenerationJob::Mark if self.pack.has_job(job) => self.on_mark_job_done(done, cx),
             GenerationJob::Mark if self.space.mark_job() == Some(job) => {

@@ -93,8 +93,8 @@ impl ScrubScheduler {
     }
 
     /// Sends the rates to the shell, which does not know the cluster's settings.
-    fn send_rate_limits_to_shell(&mut self, cx: &mut Context) {
-        let rates = JobRateLimits { jobs: cx.settings.rate, scrub: cx.settings.scrub_rate };
+    pub(in crate::node) fn send_rate_limits_to_shell(&mut self, job_rate: u64, cx: &mut Context) {
+        let rates = JobRateLimits { jobs: job_rate, scrub: cx.settings.scrub_rate };
         if self.last_sent_rates != Some(rates) {
             self.last_sent_rates = Some(rates);
             cx.actions.push(Action::JobRates(rates));
@@ -189,7 +189,6 @@ impl ScrubScheduler {
     }
 
     pub(in crate::node) fn poll_scrub(&mut self, is_moving: bool, cx: &mut Context) {
-        self.send_rate_limits_to_shell(cx);
         let current = cx.file.generation();
         if let Some(running) = &self.running_pass {
             let is_superseded = self.is_pass_requested && running.is_at_scrub_rate;

@@ -68,11 +68,11 @@ fn can_others_take_over(cx: &Context) -> bool {
     cx.voter.quarantine().is_none() && stay >= reports_needed(voters.len(), cx.control.may_shrink())
 }
 
-/// Handles an append that has failed. If it did not fit, another program has taken the space since the last
-/// measurement. The transactions in memory cannot be taken back, so the node starts again without them.
+/// Handles an append for which the node can free no space. The transactions in memory cannot be taken back, so the node
+/// starts again without them.
 pub fn on_append_failed(error: &DiskError, cx: &mut Context) {
-    let is_removed_again = matches!(error, DiskError::Io { .. }) && !error.is_failed_sync();
-    if error.is_no_space() && is_removed_again {
+    let is_removed_again = matches!(error, DiskError::Io { .. });
+    if is_removed_again {
         cx.exit_and_restart(&format!("the disk has filled up during a write: {error}"));
     } else {
         on_disk_failed(error, cx);

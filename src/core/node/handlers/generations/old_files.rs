@@ -14,7 +14,8 @@ use crate::node::state::{Context, WaitingCommits, archive, local_file, peers, wa
 use crate::policy::keep::{
     KeepReason, MemberGeneration, OldGenerationSize, RetentionInputs, retention_class_of, why_kept,
 };
-use crate::types::Generation;
+use crate::storage::disk_space::removal_ms;
+use crate::types::{Generation, Now};
 
 /// The data files of older generations, as they were when the directory was last searched.
 #[derive(Default, Serialize, Deserialize)]
@@ -25,6 +26,8 @@ pub struct OldFiles {
     /// Oldest first.
     pub(super) files: Vec<RetainedFile>,
     pub(super) space_being_freed: PendingSpace,
+    /// Until this time of the monotonic clock, a write may still get the space of a removed file.
+    removal_ends_us: u64,
     /// The newest pre-restore generation that was removed to free space.
     pub(super) newest_evicted_pre_restore: Generation,
     /// The files that were removed to free space, oldest first.
@@ -39,7 +42,7 @@ pub(super) struct RetainedFile {
     pub(super) bytes: u64,
     /// Whether the rules of `policy::keep` keep the file.
     is_kept: bool,
-    /// None if the file must not be released.
+    /// None if the file must not be released, or if that would free nothing.
     pub(super) class: Option<RetentionClass>,
 }
 
@@ -98,15 +101,25 @@ impl OldFiles {
             let class = retention_class_of(file.generation.0, why.as_ref(), archive, pre_restore);
             let is_releasable = watches_space || matches!(why, Some(KeepReason::Restore { .. }));
             file.is_kept = why.is_some();
-            file.class = is_releasable.then_some(class);
+            file.class =
+                (is_releasable && !cx.setup.disk.has_other_link(&file.name)).then_some(class);
         }
+    }
+
+    pub(super) fn record_removal(&mut self, bytes: u64, now: Now) {
+        self.removal_ends_us = self.removal_ends_us.max(now.mono_us + 1000 * removal_ms(bytes));
+    }
+
+    pub(super) fn is_removal_recent(&self, now: Now) -> bool {
+        now.mono_us < self.removal_ends_us
     }
 
     /// Closes and deletes the files in `gone`, which the caller has already taken out of `files`.
     pub(super) fn delete_files(&mut self, gone: Vec<RetainedFile>, cx: &mut Context) {
         let releasable = gone.iter().filter(|file| file.class.is_some());
+        let bytes = releasable.map(|file| file.bytes).sum();
+        self.record_removal(bytes, cx.now);
         if let Some(free_bytes) = cx.file.free_disk_bytes() {
-            let bytes = releasable.map(|file| file.bytes).sum();
             self.space_being_freed.add_removal(bytes, free_bytes, cx.now);
         }
         let open: Vec<_> = gone.iter().map(|file| cx.file.take_old(file.generation)).collect();
@@ -139,6 +152,7 @@ impl GenerationHandler {
         self.scan_and_prune_old_files(cx);
         self.poll_disk_space(waiting, cx);
         self.release_files_for_commits(waiting, cx);
+        self.repeat_failed_append_if_due(cx);
     }
 
     /// Searches the directory periodically. While this node rebases, it removes nothing but may need to release files.

@@ -270,8 +270,32 @@ impl GenerationHandler {
     fn fail_build_for_damage(&mut self, cx: &mut Context) {
         let why = "its file is damaged, and no node can repair it: only a pack that starts later can skip the damage";
         slog::error!(cx.log, "pack: this node can't build the new generation"; "why" => why);
+        self.fail_build(why.to_owned(), cx);
+    }
+
+    /// Fails the build, unless this node has said in Raft or in an election that it has the new file. Returns whether
+    /// that frees space.
+    pub(super) fn give_up_base_of_pack(&mut self, why: &str, cx: &mut Context) -> bool {
+        let has_promised =
+            cx.control.pending_election().is_some() || cx.voter.promised() > cx.control.epoch();
+        let is_reported =
+            cx.file.next_file().is_some_and(|next| next.is_reported_ready || has_promised);
+        if !self.pack.is_writing_new_file() || is_reported {
+            return false;
+        }
+        slog::error!(cx.log, "pack: this node can't build the new generation"; "why" => why);
+        self.fail_build(why.to_owned(), cx);
+        true
+    }
+
+    /// Ends this node's part in the pack, and removes its new file.
+    fn fail_build(&mut self, why: String, cx: &mut Context) {
+        if let BuildState::Making { base, .. } =
+            std::mem::replace(&mut self.pack.build_state, BuildState::Failed(why))
+        {
+            base.cancel(cx);
+        }
         self.remove_next_generation_file(cx);
-        self.pack.build_state = BuildState::Failed(why.to_owned());
         cx.request_heartbeat();
     }
 
@@ -326,12 +350,7 @@ impl GenerationHandler {
             pack.agreed_base().map_or(0, |base| pack.count_builders_of(&base))
         );
         slog::crit!(cx.log, "pack: this node's base was outvoted; it will fetch the agreed one"; "why" => &why);
-        let building = std::mem::replace(&mut self.pack.build_state, BuildState::Failed(why));
-        if let BuildState::Making { base, .. } = building {
-            base.cancel(cx);
-        }
-        self.remove_next_generation_file(cx);
-        cx.request_heartbeat();
+        self.fail_build(why, cx);
     }
 
     /// The replicated state has changed. Notices if a pack has begun or ended.

@@ -12,7 +12,7 @@ use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use crate::control::GenerationRecord;
-use crate::delays::REBASE_AGAIN_MS;
+use crate::delays::{REBASE_AGAIN_MS, REBASE_AGAIN_MS_MAX};
 use crate::node::handlers::generations::new_base::{BaseStepOutcome, NewBaseStage};
 use crate::node::handlers::generations::outdated_file::{EMPTIED, has_room_beside_base};
 use crate::node::handlers::generations::tail_fetch::TailFetchGoal;
@@ -22,6 +22,7 @@ use crate::node::state::{
     local_file, members, rechain_onto,
 };
 use crate::pack::{Job, JobOutcome, JobResult};
+use crate::policy::retry_pause::RetryPause;
 use crate::shelf::Shelf;
 use crate::storage::task::DiskTask;
 use crate::types::{Generation, NodeId, Now, Seq, Tip};
@@ -129,7 +130,18 @@ impl GenerationHandler {
         }
     }
 
-    /// Ends this attempt. The next one begins after `REBASE_AGAIN_MS`.
+    /// The base could not be written. That says nothing about its source, but each further attempt is much work.
+    pub(super) fn on_rebase_output_failed(&mut self) {
+        self.restore_tried_generation = None;
+        self.unwritten_base_count = self.unwritten_base_count.saturating_add(1);
+    }
+
+    fn rebase_pause_ms(&self) -> u64 {
+        RetryPause { first_ms: REBASE_AGAIN_MS, max_ms: REBASE_AGAIN_MS_MAX }
+            .after_ms(self.unwritten_base_count.max(1))
+    }
+
+    /// Ends this attempt. The next one begins after a pause.
     pub fn fail_rebase_attempt(&mut self, why: String, cx: &mut Context) {
         self.rebase_stats.record_rebase_abandoned();
         slog::error!(cx.log, "rebase failed; trying again"; "error" => &why);
@@ -192,7 +204,9 @@ impl GenerationHandler {
         self.poll_base_fetch(cx);
         match &self.rebase {
             Some(RebaseStage::FetchingTail) if self.tail_fetch.is_none() => self.rebase = None,
-            Some(RebaseStage::Failed { at, .. }) if cx.now.since_ms(*at) >= REBASE_AGAIN_MS => {
+            Some(RebaseStage::Failed { at, .. })
+                if cx.now.since_ms(*at) >= self.rebase_pause_ms() =>
+            {
                 self.rebase = None
             }
             Some(RebaseStage::Damaged { since }) => {
@@ -327,7 +341,7 @@ impl GenerationHandler {
                     self.on_fetched_base_hash_wrong(&record, lister, cx);
                 }
                 if why.output_file_error().is_some() {
-                    self.restore_tried_generation = None;
+                    self.on_rebase_output_failed();
                 }
                 self.fail_rebase_attempt(why.to_string(), cx);
             }

@@ -40,8 +40,8 @@ impl OldFiles {
             return false;
         }
         let mut expected = free + self.space_being_freed.bytes();
-        // Members and the archive may have caught up since the files were classified.
-        if self.files.iter().any(|file| file.class > Some(RetentionClass::Spare)) {
+        // Since the files were classified, members and the archive may have caught up, or a backup made a hard link.
+        if self.files.iter().any(|file| file.class.is_some()) {
             self.classify_for_retention(cx);
         }
         let mut candidates = Vec::from_iter(self.removable_files(cx));
@@ -63,6 +63,20 @@ impl OldFiles {
             expected += file.bytes;
             names.push(file.name.clone());
         }
+        self.release(&names, Some(needed), cx);
+        expected >= needed
+    }
+
+    /// Releases one file after a write has found no space, whatever is reported as free. Returns whether there was one.
+    pub(super) fn remove_next_file(&mut self, cx: &mut Context) -> bool {
+        self.classify_for_retention(cx);
+        let next = self.removable_files(cx).min_by_key(|file| (file.class, file.generation));
+        let Some(name) = next.map(|file| file.name.clone()) else { return false };
+        self.release(&[name], None, cx);
+        true
+    }
+
+    fn release(&mut self, names: &[String], needed: Option<u64>, cx: &mut Context) {
         let removed = Vec::from_iter(self.files.extract_if(.., |file| names.contains(&file.name)));
         for file in &removed {
             self.log_and_record_release(file, needed, cx);
@@ -70,7 +84,6 @@ impl OldFiles {
         if !removed.is_empty() {
             self.delete_files(removed, cx);
         }
-        expected >= needed
     }
 
     fn removable_files(&self, cx: &Context) -> impl Iterator<Item = &RetainedFile> {
@@ -83,7 +96,7 @@ impl OldFiles {
         files.filter(move |file| source != Some(file.generation.0))
     }
 
-    fn log_and_record_release(&mut self, file: &RetainedFile, needed: u64, cx: &Context) {
+    fn log_and_record_release(&mut self, file: &RetainedFile, needed: Option<u64>, cx: &Context) {
         // Right after a switch, the heartbeats of the other builders are still about the old file.
         let has_moved_on = |member: &Member| {
             member.id == cx.setup.id

@@ -1,34 +1,25 @@
-//! Measures this node's capacity and the garbage in its file, and reports both in heartbeats.
+//! Measures this node's capacity, judges it, and reports that in heartbeats.
 //!
-//! When space may be low (`policy::low_space`), the node marks its own file. Such a mark changes nothing, and needs
-//! neither the master nor disk space. All nodes have the same file, so they share the results.
+//! When space may be low (`policy::low_space`), the node also measures the garbage in its file (`garbage_marks`).
 
-use packmaster_proto::control::{Beat, GarbageMark, SpaceReport};
+use packmaster_proto::control::{Beat, SpaceReport};
 use serde::{Deserialize, Serialize};
 
+use super::garbage_marks::{GarbageMarks, MarkCause};
 use super::growth::{GrowthMeter, bytes_per_day};
-use super::packing::settled_seq;
+use super::mark_request::MarkRequest;
 use super::{GenerationHandler, is_new_file};
 use crate::control::PackMarkResult;
 use crate::delays::{
-    FREE_SPACE_EVERY_MS, GARBAGE_MARK_AGAIN_MS, LOW_SPACE_CHECK_EVERY_MS, RetryTimer,
-    SPACE_FREED_AFTER_PACK_MS,
+    FREE_SPACE_EVERY_MS, LOW_SPACE_CHECK_EVERY_MS, RetryTimer, SPACE_FREED_AFTER_PACK_MS,
 };
 use crate::node::state::{
-    Context, DiskCapacity, GenerationJob, JobDone, KnownMark, MarkOrigin, WaitingCommits, jobs,
-    local_file, members, peers,
+    Context, DiskCapacity, JobDone, MarkOrigin, WaitingCommits, local_file, members, peers,
 };
-use crate::pack::{Job, JobOutcome, MarkJob, MarkResult};
 use crate::policy::disk_space;
 use crate::policy::low_space::{SpaceFacts, estimated_pack_ms};
 use crate::policy::pack_room::FileSizes;
-use crate::shelf::OffsetMapLayout;
-use crate::types::{Generation, Now, Oid};
-
-/// A file that grows little is marked again after this multiple of the last mark's duration.
-const MARK_PAUSE_FACTOR: u64 = 20;
-/// The same while commits wait, or no pack fits. Somebody may have deleted objects to change that.
-const URGENT_MARK_PAUSE_FACTOR: u64 = 3;
+use crate::types::Generation;
 
 /// What this node knows about its disk space.
 #[derive(Default, Serialize, Deserialize)]
@@ -38,11 +29,8 @@ pub struct SpaceWatch {
     checked_file_bytes: u64,
     measure_timer: RetryTimer,
     growth: GrowthMeter,
-    /// The job that marks, and what counts if it fails.
-    running_mark: Option<(u64, KnownMark)>,
-    /// When the last mark began or was adopted, and how long this node's last one took.
-    marked_at: Now,
-    mark_duration_ms: u64,
+    marks: GarbageMarks,
+    pub(super) mark_request: MarkRequest,
     /// When a pack or a rebase last had files on the disk that it removes or makes current at its end.
     last_pack_or_rebase: RetryTimer,
     /// The length of these files.
@@ -50,26 +38,12 @@ pub struct SpaceWatch {
     last_report: Option<SpaceReport>,
 }
 
-/// The length of the base that a pack would build from this mark.
-fn base_bytes_after_pack(marked: &MarkResult) -> u64 {
-    let map = OffsetMapLayout::new(marked.kept_bytes, marked.kept.max().map(Oid));
-    map.map_or(u64::MAX, |map| map.end())
-}
-
-fn known_mark(file_bytes: u64, live_bytes: u64, origin: MarkOrigin, cx: &Context) -> KnownMark {
-    KnownMark {
-        found: GarbageMark { file_bytes, live_bytes: live_bytes.min(file_bytes) },
-        indexed_garbage_bytes: cx.file.shelf().garbage_bytes(),
-        origin,
-    }
-}
-
 /// The heartbeats of the other members that answer.
-fn peer_heartbeats(cx: &Context) -> impl Iterator<Item = &Beat> {
+pub(super) fn peer_heartbeats(cx: &Context) -> impl Iterator<Item = &Beat> {
     cx.control.data_members().filter_map(|member| peers::live_heartbeat(member.id, cx))
 }
 
-fn has_same_file(beat: &Beat, cx: &Context) -> bool {
+pub(super) fn has_same_file(beat: &Beat, cx: &Context) -> bool {
     beat.position.as_ref().is_some_and(|it| it.base_hash[..] == cx.file.base_hash().0)
 }
 
@@ -86,7 +60,7 @@ impl SpaceWatch {
     }
 
     pub fn mark_job(&self) -> Option<u64> {
-        self.running_mark.map(|(job, _)| job)
+        self.marks.job()
     }
 
     /// Whether the master keeps commits waiting for a mark or a pack.
@@ -96,110 +70,26 @@ impl SpaceWatch {
         report.is_some_and(|report| report.holds_commits)
     }
 
-    /// Another file has become the current one. The base of a pack counts as the result of a mark.
+    /// Another file has become the current one.
     pub fn on_generation_switched(&mut self, cx: &mut Context) {
-        self.cancel_mark(cx);
+        self.marks.cancel(cx);
+        self.mark_request = MarkRequest::None;
         self.check_timer.reset();
         self.last_pack_or_rebase = RetryTimer::since(cx.now);
         if self.last_report.is_some() && cx.file.generation() > Generation(1) {
-            let base_bytes = cx.file.shelf().base_end();
-            let base = known_mark(base_bytes, base_bytes, MarkOrigin::Pack, cx);
-            self.adopt_mark(KnownMark { indexed_garbage_bytes: 0, ..base }, cx);
+            self.marks.adopt_base(cx);
         }
     }
 
     /// The mark of a pack counts like this node's own, also if the pack is cancelled.
     pub fn adopt_mark_of_pack(&mut self, seal: &PackMarkResult, cx: &mut Context) {
         if self.last_report.is_some() {
-            self.adopt_mark(known_mark(seal.file_bytes, seal.kept_bytes, MarkOrigin::Pack, cx), cx);
+            self.marks.adopt_mark_of_pack(seal.file_bytes, seal.kept_bytes, cx);
         }
     }
 
-    fn adopt_marks_of_peers(&mut self, cx: &mut Context) {
-        let reports = peer_heartbeats(cx).filter(|beat| has_same_file(beat, cx));
-        let marks = reports.filter_map(|beat| beat.pack_space?.mark);
-        if let Some(newest) = marks.max_by_key(|mark| mark.file_bytes) {
-            self.adopt_mark(
-                known_mark(newest.file_bytes, newest.live_bytes, MarkOrigin::Measurement, cx),
-                cx,
-            );
-        }
-    }
-
-    fn adopt_mark(&mut self, mark: KnownMark, cx: &mut Context) {
-        if cx.file.adopt_mark(mark) {
-            self.marked_at = cx.now;
-            if self
-                .running_mark
-                .is_some_and(|(_, own)| own.found.file_bytes <= mark.found.file_bytes)
-            {
-                self.cancel_mark(cx);
-            }
-        }
-    }
-
-    fn cancel_mark(&mut self, cx: &mut Context) {
-        if let Some((job, _)) = self.running_mark.take() {
-            jobs::cancel_job(job, cx);
-        }
-    }
-
-    /// Marks the file if another mark may have a different result. That is after half of the growth for which the last
-    /// one holds, so that commits need not wait. And it is after some time, since one small commit can make much of the
-    /// file unreachable.
-    fn mark_if_stale(
-        &mut self,
-        sizes: &FileSizes,
-        has_room: bool,
-        holds_commits: bool,
-        cx: &mut Context,
-    ) {
-        let seq = settled_seq(cx);
-        let Some(file_bytes) = cx.file.shelf().end_of(seq) else { return };
-        let factor =
-            if has_room && !holds_commits { MARK_PAUSE_FACTOR } else { URGENT_MARK_PAUSE_FACTOR };
-        let pause_ms_min = if holds_commits { 0 } else { GARBAGE_MARK_AGAIN_MS };
-        let pause_ms = pause_ms_min.max(self.mark_duration_ms.saturating_mul(factor));
-        let is_stale = sizes.mark.is_none_or(|mark| {
-            let grown_bytes = file_bytes.saturating_sub(mark.file_bytes);
-            grown_bytes >= sizes.worthwhile_gain_bytes() / 2
-                || (grown_bytes > 0 && cx.now.since_ms(self.marked_at) >= pause_ms)
-        });
-        if !is_stale || self.running_mark.is_some() || !cx.control.is_open() {
-            return;
-        }
-        self.marked_at = cx.now;
-        let unreplaced_bytes = file_bytes.saturating_sub(cx.file.shelf().garbage_bytes());
-        let estimate =
-            known_mark(file_bytes, sizes.live_bytes.min(unreplaced_bytes), MarkOrigin::Index, cx);
-        // No pack of a small file helps, and a damaged file is for the repair.
-        if file_bytes < sizes.gain_bytes_min || local_file::first_suspect_offset(cx).is_some() {
-            cx.file.adopt_mark(estimate);
-            return;
-        }
-        let mark = MarkJob::new(cx.file.shelf().name().to_owned(), seq);
-        self.running_mark =
-            Some((jobs::start_job(GenerationJob::Mark, Job::Mark(mark), cx), estimate));
-    }
-
-    /// The mark has ended. If it has failed, the estimate counts until the next one.
     pub fn on_mark_job_done(&mut self, done: JobDone, cx: &mut Context) {
-        let Some((_, mut mark)) = self.running_mark.take() else { return };
-        self.mark_duration_ms = cx.now.since_ms(self.marked_at);
-        match done.result {
-            Ok(JobOutcome::Marked(marked)) => {
-                mark.found.live_bytes = base_bytes_after_pack(&marked).min(mark.found.file_bytes);
-                mark.origin = MarkOrigin::Measurement;
-                slog::debug!(cx.log, "disk space is low: measured the garbage"; "file_bytes" => mark.found.file_bytes,
-                    "live_bytes" => mark.found.live_bytes, "took_ms" => self.mark_duration_ms);
-                cx.drop_on_other_thread(marked);
-            }
-            Ok(_) => {}
-            Err(error) => {
-                slog::warn!(cx.log, "disk space is low, and the garbage cannot be measured"; "why" => %error);
-            }
-        }
-        cx.file.adopt_mark(mark);
+        self.marks.on_job_done(done, cx);
         self.check_timer.reset();
     }
 
@@ -246,22 +136,35 @@ impl SpaceWatch {
             && peer_heartbeats(cx).any(|it| disk_space::is_waiting_for_base(it, sizes.file_bytes));
         let may_be_low = SpaceFacts { live_bytes, ..facts }.is_space_low();
         if is_busy {
-            self.cancel_mark(cx);
-        } else if may_be_low || holds_commits || is_base_awaited {
-            self.mark_if_stale(&sizes, facts.has_room_for_pack(), holds_commits, cx);
+            self.marks.cancel(cx);
+        } else if let Some(file_bytes) = self.mark_request.poll_unmarked_bytes(cx) {
+            self.marks.cancel_unless_it_covers(file_bytes, cx);
+            self.marks.mark_if_due(&sizes, MarkCause::Administrator, cx);
+        } else if holds_commits {
+            self.marks.mark_if_due(&sizes, MarkCause::WaitingCommits, cx);
+        } else if may_be_low || is_base_awaited {
+            self.marks.mark_if_due(&sizes, MarkCause::LowSpace, cx);
         }
         let would_pack_help = sizes.would_pack_help() || mutant!(UselessPackRepeated);
         let before = self.last_report.unwrap_or_default();
         let mark = cx.file.last_mark();
         // After a burst, much of what a pack has kept is garbage. The next mark follows if that matters.
         let is_overrated = mark.is_some_and(|mark| mark.origin == MarkOrigin::Pack);
+        let mark =
+            mark.filter(|mark| mark.origin == MarkOrigin::Measurement).map(|mark| mark.found);
+        let is_mark_paused = facts.is_disk_too_small()
+            && mark.is_some()
+            && !would_pack_help
+            && !is_busy
+            && self.marks.job().is_none();
         let report = SpaceReport {
             is_pack_due: would_pack_help && (facts.is_space_low() || holds_commits),
             is_outgrown: facts.is_disk_too_small() && (before.is_outgrown || !is_overrated),
             growth_bytes_per_day: self.growth_bytes_per_day(capacity_bytes, cx),
             capacity_bytes,
             live_bytes: sizes.live_bytes,
-            mark: mark.filter(|mark| mark.origin == MarkOrigin::Measurement).map(|mark| mark.found),
+            mark,
+            mark_pause_ms: if is_mark_paused { self.marks.pause_ms() } else { 0 },
             would_pack_help,
             holds_commits,
             is_measuring: (is_overrated && may_be_low)
@@ -300,7 +203,7 @@ impl GenerationHandler {
         if is_busy {
             space.last_pack_or_rebase = RetryTimer::since(cx.now);
         }
-        space.adopt_marks_of_peers(cx);
+        space.marks.adopt_marks_of_peers(cx);
         let Some(sizes) = local_file::file_sizes(cx) else { return };
         space.record_growth(&sizes, cx);
         let is_changing = has_grown

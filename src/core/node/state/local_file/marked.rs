@@ -58,12 +58,17 @@ impl LocalFile {
 pub fn file_sizes(cx: &Context) -> Option<FileSizes> {
     let gain_bytes_min = cx.setup.timing.pack_gain_bytes_min?;
     let file_bytes = cx.file.tip().offset;
-    let mark = cx.file.last_mark().map(|mark| mark.found);
-    let garbage_bytes = match mark {
-        Some(mark) => mark.file_bytes - mark.live_bytes,
-        // The index only estimates the records of the base. But without it, commits would wait after most restarts.
-        None => cx.file.shelf.garbage_bytes(),
-    };
-    let live_bytes = file_bytes.saturating_sub(garbage_bytes);
-    Some(FileSizes { file_bytes, live_bytes, mark, gain_bytes_min })
+    let mark = cx.file.last_mark();
+    let indexed_bytes = cx.file.shelf.garbage_bytes();
+    let garbage_bytes =
+        mark.map_or(indexed_bytes, |mark| mark.found.file_bytes - mark.found.live_bytes);
+    Some(FileSizes {
+        file_bytes,
+        live_bytes: file_bytes.saturating_sub(garbage_bytes),
+        mark: mark.map(|mark| mark.found),
+        is_mark_overrated: mark.is_some_and(|mark| mark.origin == MarkOrigin::Pack),
+        replaced_bytes: mark
+            .map_or(0, |mark| indexed_bytes.saturating_sub(mark.indexed_garbage_bytes)),
+        gain_bytes_min,
+    })
 }

@@ -97,6 +97,10 @@ impl PendingDiskTasks {
         self.unfinished.values().any(|task| is_wanted(&task.purpose))
     }
 
+    pub fn is_append(&self, task: u64) -> bool {
+        self.unfinished.get(&task).is_some_and(|task| task.purpose.is_append())
+    }
+
     /// How long the disk has been working on the oldest task, minus the time that a slow disk needs for all the bytes
     /// it was given.
     pub fn oldest_task_overdue_ms(&self, now: Now, bytes_per_s_min: u64) -> u64 {
