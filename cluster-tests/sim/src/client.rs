@@ -14,10 +14,12 @@ use crate::history::{Session, SessionEventKind, Time};
 mod computed;
 mod orders;
 mod plans;
+mod rows;
 
 use computed::NO_STATE;
 pub use orders::{Order, Pace};
 use plans::{Plan, PlanPrerequisite};
+pub use rows::RowTask;
 
 pub const COUNTERS: usize = 5;
 const NEW_AT_ONCE: u8 = 16;
@@ -119,6 +121,8 @@ pub struct Client {
     pub reads_slowly: bool,
     /// The client changes this counter, and reads no other.
     pub only_counter: Option<usize>,
+    /// The client changes one of these rows after the other, at random.
+    pub only_rows: Vec<usize>,
     /// The plans given by a story. Such a client does nothing else, and stays connected in between.
     directed: Option<VecDeque<Plan>>,
     /// The client finishes its current plan and then leaves.
@@ -181,6 +185,7 @@ impl Client {
             sending_bytes: 0,
             reads_slowly: false,
             only_counter: None,
+            only_rows: Vec::new(),
             directed: None,
             quiet: false,
             committed_before: 0,

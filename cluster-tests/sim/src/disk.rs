@@ -111,6 +111,7 @@ pub struct DiskState {
     led: BTreeMap<u64, u64>,
     /// Number of syncs of files and of the directory.
     pub syncs: u64,
+    pub read_bytes: u64,
 }
 
 /// The part of a disk that outlives processes.
@@ -123,6 +124,7 @@ impl Medium {
         Medium(Arc::new(Mutex::new(DiskState {
             life: 0,
             syncs: 0,
+            read_bytes: 0,
             fuse: None,
             broken: false,
             names: BTreeMap::new(),
@@ -509,6 +511,7 @@ impl DiskFile for SimFile {
             is_rotten = true;
         }
         disk_state.rotten_reads += u64::from(is_rotten);
+        disk_state.read_bytes += wanted;
         Ok(())
     }
 

@@ -140,6 +140,8 @@ pub struct Options {
     pub slow_job: Option<SlowJob>,
     /// Nodes watch their disk space, and garbage fills all disks at the end of the run.
     pub fills_disks: bool,
+    /// Files have many megabytes. Nodes have reserves, and watch their space with the shipped thresholds and pauses.
+    pub has_real_sizes: bool,
     /// The run ends on crowded disks, with this hardship.
     pub crowding: Option<Crowding>,
     /// At the end, all nodes restart, and heartbeats of the old processes arrive late.
@@ -165,6 +167,10 @@ pub enum SlowJob {
     GivesUp,
     /// It reads a snapshot through a proxy, which changes its node meanwhile.
     Reports,
+    /// It has many objects in its cache that others change, and competes only for one.
+    HasWarmCache,
+    /// It works through many objects, each of which others change.
+    UsesManyObjects,
 }
 
 /// What makes crowded disks harder (`world::crowded`).
@@ -249,6 +255,7 @@ impl Default for Options {
             starving: false,
             slow_job: None,
             fills_disks: false,
+            has_real_sizes: false,
             crowding: None,
             late_beats: false,
             physics: None,
@@ -433,6 +440,12 @@ impl Options {
     pub fn with_slow_job(job: SlowJob) -> Options {
         Options {
             slow_job: Some(job),
+            // As shipped, since the job may have to wait for its share of the time.
+            wait_max_ms: if job == SlowJob::UsesManyObjects {
+                60_000
+            } else {
+                Options::default().wait_max_ms
+            },
             proxies: if job == SlowJob::Reports { 2 } else { 1 },
             snapshot_reads_ms: (job == SlowJob::Reports).then_some(60_000),
             faults: false,
@@ -453,6 +466,7 @@ impl Options {
     pub fn with_crowded_disks(crowding: Crowding) -> Options {
         Options {
             crowding: Some(crowding),
+            has_real_sizes: true,
             fills_disks: false,
             disk_bytes: Some(256 << 20),
             spares: usize::from(crowding == Crowding::Join),

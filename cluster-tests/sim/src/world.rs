@@ -25,6 +25,7 @@ mod late_beats;
 mod liveness;
 mod machines;
 mod maintenance;
+mod many_objects;
 mod members;
 mod missed_changes;
 mod most;
@@ -37,6 +38,7 @@ mod recovery;
 mod report;
 mod requests;
 mod rescue;
+mod rest;
 mod restores;
 mod rollback;
 mod rounds;
@@ -157,6 +159,7 @@ pub struct World {
     /// When each election began, and whether an administrator had asked for it.
     fences: Vec<(u64, bool)>,
     idle_watch: Option<idle::IdleWatch>,
+    message_meter: rest::MessageMeter,
     withheld_log: Option<missed_changes::WithheldLog>,
     /// With `late_beats`: the last heartbeat of each process, by node and boot.
     last_heartbeats: BTreeMap<(usize, u64), PeerMessage>,
@@ -284,9 +287,9 @@ impl World {
             fragile: false,
             priorities,
             keep_generations,
-            block_bytes: if options.crowding.is_some() { 64 << 10 } else { 64 << (seed % 4) },
+            block_bytes: if options.has_real_sizes { 64 << 10 } else { 64 << (seed % 4) },
             record_cache_bytes: [0, 1 << 20, 1 << 10][(seed % 3) as usize],
-            short_pieces: seed.is_multiple_of(3) && options.crowding.is_none(),
+            short_pieces: seed.is_multiple_of(3) && !options.has_real_sizes,
             asked_commits: BTreeMap::new(),
             payload: (options.differing_files || seed % 5 == 4)
                 .then(|| (seed as usize / 5 % options.data_nodes(), first_files::first_file(seed))),
@@ -299,6 +302,7 @@ impl World {
             elections: Vec::new(),
             fences: Vec::new(),
             idle_watch: None,
+            message_meter: Default::default(),
             withheld_log: None,
             last_heartbeats: BTreeMap::new(),
             sent_at: BTreeMap::new(),
@@ -437,6 +441,10 @@ impl World {
         self.last_restart();
         self.last_archiver();
         self.last_copies();
+        // The enumeration repeats each story with thousands of crashes. The story's run without one is checked.
+        if self.scenario.as_ref().is_none_or(|hooks| !hooks.has_crash_point()) {
+            self.check_comes_to_rest();
+        }
         (0..self.hosts.len()).for_each(|node| self.check_replay(node));
         // An election or a pack may be in progress, so the files need not be equal any more.
         let nodes = (0..self.hosts.len()).filter(|node| self.takes_part(*node));

@@ -4,7 +4,7 @@
 //! seed.
 
 macro_rules! scenario_test {
-    ($story:ident, $seeds:literal, $may_miss:literal) => {
+    ($story:ident, $seeds:literal, $may_miss:literal $(, thorough)?) => {
         mod $story {
             #[test]
             fn in_all_seeds() {

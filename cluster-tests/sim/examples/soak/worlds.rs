@@ -64,7 +64,7 @@ fn around_one_hardship(rng: &mut Rng) -> Vec<Options> {
     };
     let jobs = {
         use SlowJob::*;
-        [Writes, AbortsRepeatedly, Reads, GivesUp, Reports]
+        [Writes, AbortsRepeatedly, Reads, GivesUp, Reports, HasWarmCache, UsesManyObjects]
     };
     vec![
         Options::with_crowded_disks(crowdings[rng.index(crowdings.len())]),

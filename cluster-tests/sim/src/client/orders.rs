@@ -1,7 +1,7 @@
 //! Clients that a scenario directs step by step, and whose waits it measures.
 
 use super::plans::Plan;
-use super::{Client, Todo};
+use super::{Client, RowTask, Todo};
 
 /// One step of a transaction. Only `Sync` begins a new transaction.
 #[derive(Clone, Copy, Debug)]
@@ -11,6 +11,8 @@ pub enum Order {
     Read(usize),
     /// Changes this counter, and commits.
     Change(usize),
+    /// Commits, unless it only reads.
+    Rows(RowTask),
 }
 
 /// The waits of a client that never pauses for long.
@@ -40,6 +42,7 @@ impl Client {
                 self.reads.clear();
                 self.todo = Some(Todo::Sync);
             }
+            Order::Rows(task) => self.plan = Some(Plan::Rows(task)),
             Order::Read(counter) => self.plan = Some(Plan::Read { counter }),
             Order::Change(a) => self.plan = Some(Plan::Count { a, b: None, read: a }),
         }

@@ -1,11 +1,12 @@
 //! What clients do. They work on a small graph of objects: the root refers to counters, heads of journals, and holders.
 
-use super::{COUNTERS, Client, Todo, value_of};
+use super::{COUNTERS, Client, RowTask, Todo, value_of};
 use crate::parse::Object;
 use crate::rng::Rng;
 
 const HEADS: usize = 2;
 const HOLDERS: usize = 2;
+pub(super) const FIRST_HOLDER: usize = COUNTERS + HEADS;
 /// The index of the source of the computed value among the root's references, if there is one.
 pub(super) const SOURCE: usize = COUNTERS + HEADS + HOLDERS;
 /// Maximum number of entries in a journal.
@@ -20,6 +21,7 @@ pub(super) enum Plan {
     // A stock client can store a reference to an object without loading that.
     Link { entry: u64, to: usize },
     Look,
+    Rows(RowTask),
     Read { counter: usize },
     // Changes a counter, depending on the computed value.
     UseComputed { counter: usize },
@@ -36,6 +38,9 @@ impl Client {
     pub(super) fn choose(&self, rng: &mut Rng) -> Plan {
         if let Some(counter) = self.only_counter {
             return Plan::Count { a: counter, b: None, read: counter };
+        }
+        if !self.only_rows.is_empty() {
+            return Plan::Rows(RowTask::Change(self.only_rows[rng.index(self.only_rows.len())]));
         }
         if self.probing.is_some() {
             return Plan::Count { a: rng.index(COUNTERS), b: None, read: rng.index(COUNTERS) };
@@ -64,13 +69,13 @@ impl Client {
         Ok(object.clone())
     }
 
-    fn put(&mut self, oid: u64, value: u64, refs: Vec<u64>) {
+    pub(super) fn put(&mut self, oid: u64, value: u64, refs: Vec<u64>) {
         self.writes.retain(|(other, _)| *other != oid);
         self.writes.push((oid, Object { data: value.to_be_bytes().to_vec(), refs }));
     }
 
     /// The `nth` unused oid. Oids are removed from the pool when their commit succeeds.
-    fn new_oid(&self, nth: usize) -> Result<u64, PlanPrerequisite> {
+    pub(super) fn new_oid(&self, nth: usize) -> Result<u64, PlanPrerequisite> {
         let unused = |oid: &&u64| !self.writes.iter().any(|(other, _)| other == *oid);
         self.pool.iter().filter(unused).nth(nth).copied().ok_or(PlanPrerequisite::Oids)
     }
@@ -79,7 +84,6 @@ impl Client {
         self.writes.clear();
         let root = self.get(0)?;
         let heads = COUNTERS;
-        let holders = heads + HEADS;
         match plan {
             Plan::Count { a, b, read } => {
                 self.get(root.refs[read])?;
@@ -99,7 +103,7 @@ impl Client {
                 self.put(oid, value_of(&before) + 1, refs);
             }
             Plan::Hold { holder, deep } => {
-                let oid = root.refs[holders + holder];
+                let oid = root.refs[FIRST_HOLDER + holder];
                 let before = self.get(oid)?;
                 if let Some(inner) = before.refs.first().copied() {
                     let inner = self.get(inner)?;
@@ -154,6 +158,7 @@ impl Client {
             }
             Plan::ChangeSource { invalidates } => self.change_source(&root, invalidates)?,
             Plan::Read { counter } => _ = self.get(root.refs[counter])?,
+            Plan::Rows(task) => self.work_out_rows(&root, task)?,
             Plan::Look => {
                 let unknown: Vec<u64> =
                     root.refs.iter().filter(|oid| !self.cache.contains_key(oid)).copied().collect();

@@ -9,12 +9,15 @@ use super::{DiskState, Entry};
 pub(super) struct Capacity {
     bytes: u64,
     foreign_bytes: u64,
+    /// The part of `foreign_bytes` that the disk still reports as free.
+    unreported_bytes: u64,
 }
 
 impl DiskState {
     /// Limits the disk to `bytes`, or removes the limit. What is stored stays, even if it is more.
     pub fn set_capacity(&mut self, bytes: Option<u64>) {
-        self.troubles.capacity = bytes.map(|bytes| Capacity { bytes, foreign_bytes: 0 });
+        self.troubles.capacity =
+            bytes.map(|bytes| Capacity { bytes, foreign_bytes: 0, unreported_bytes: 0 });
         self.troubles.was_short |= bytes.is_some();
     }
 
@@ -26,10 +29,24 @@ impl DiskState {
         }
     }
 
+    /// Like `fill(0)`, but the reported free space stays as it is.
+    pub fn fill_unreported(&mut self) {
+        let free_bytes = self.capacity_left().unwrap_or(0);
+        if let Some(capacity) = &mut self.troubles.capacity {
+            capacity.foreign_bytes += free_bytes;
+            capacity.unreported_bytes += free_bytes;
+        }
+    }
+
+    pub(super) fn reported_capacity_left(&self) -> Option<u64> {
+        Some(self.capacity_left()? + self.troubles.capacity?.unreported_bytes)
+    }
+
     /// The other program removes its files.
     pub fn remove_foreign_files(&mut self) {
         if let Some(capacity) = &mut self.troubles.capacity {
             capacity.foreign_bytes = 0;
+            capacity.unreported_bytes = 0;
         }
     }
 

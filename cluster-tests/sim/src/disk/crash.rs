@@ -51,6 +51,7 @@ impl Medium {
     pub fn fork(&self) -> Medium {
         let disk_state = self.lock();
         Medium(Arc::new(Mutex::new(DiskState {
+            read_bytes: 0,
             syncs: 0,
             life: disk_state.life,
             fuse: disk_state.fuse,

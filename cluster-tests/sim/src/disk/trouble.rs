@@ -175,7 +175,7 @@ impl DiskState {
 
     pub(super) fn free_bytes(&self) -> u64 {
         match self.troubles.room {
-            FreeSpace::Enough => self.capacity_left().unwrap_or(FREE_BYTES),
+            FreeSpace::Enough => self.reported_capacity_left().unwrap_or(FREE_BYTES),
             FreeSpace::Little | FreeSpace::None => FREE_BYTES_FULL,
         }
     }

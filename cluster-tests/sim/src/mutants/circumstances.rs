@@ -22,6 +22,10 @@ pub fn options_for(mutant: Mutant) -> Options {
         M::SnapshotBeforeOwnCommit | M::EarlierVersionNotTold => Options::with_snapshot_reads(),
         M::CommitTurnAwaitsAttempt => Options { nodes: 1, ..slow_job(SlowJob::Writes) },
         M::AttemptTurnsExclusive => slow_job(SlowJob::Writes),
+        M::TurnCoversCache => slow_job(SlowJob::HasWarmCache),
+        M::TurnNeverWidens | M::WideTurnsUnlimited | M::ProgressTakenForWaiting => {
+            Options { nodes: 1, ..slow_job(SlowJob::UsesManyObjects) }
+        }
         M::StreakOutlivesSuccess => slow_job(SlowJob::Reads),
         M::TurnAtEverySync => slow_job(SlowJob::GivesUp),
         M::RepeatedSyncEndsTurn | M::RetriesNotLearned => slow_job(SlowJob::AbortsRepeatedly),
@@ -43,9 +47,7 @@ pub fn options_for(mutant: Mutant) -> Options {
         M::NoPackOnLowSpace | M::OldFileNotReleased | M::UselessPackRepeated => {
             Options::with_filling_disks()
         }
-        M::PackRoomTaken | M::UrgentJobStarves | M::FindingHoldsForEver => {
-            crowded(Crowding::Bursts)
-        }
+        M::PackRoomTaken | M::UrgentJobStarves => crowded(Crowding::Bursts),
         M::UselessPackAwaited => crowded(Crowding::NoGarbage),
         M::PausedPackAwaited => crowded(Crowding::Pause),
         M::LimitFixedDuringPack => crowded(Crowding::Enlargement),

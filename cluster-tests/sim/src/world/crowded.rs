@@ -178,11 +178,11 @@ impl World {
         self.await_equal_files("the node with the small disk");
     }
 
+    /// Only a pack that an administrator has asked for keeps to its rate while commits wait.
     fn enlarge_during_pack(&mut self) {
-        self.set_paused(true);
+        self.set(0, "pack.on_low_space", "off");
         self.write_until_file_has(8 * MIB);
         self.set(0, "pack.rate", "1KiB");
-        self.set_paused(false);
         self.ask(0, Verb::Pack(Pack { verb: PackVerb::Start.into() }));
         let refused = self.trace.said(REFUSED_FOR_SPACE);
         self.write_large_until("GarbageNeverFillsDisks: commits wait for a slow pack", |world| {

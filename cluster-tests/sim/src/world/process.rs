@@ -83,10 +83,15 @@ impl World {
                 },
                 silence_adapts_after_ms: Some(1000),
                 stall_ms: Timing::default().stall_ms.filter(|_| self.options.judges_progress),
-                pack_failed_ms: 2000,
-                pack_gain_bytes_min: match self.options.crowding {
-                    Some(_) => Timing::default().pack_gain_bytes_min,
-                    None => self.options.fills_disks.then_some(super::filling::GAIN_BYTES_MIN),
+                pack_failed_ms: if self.options.has_real_sizes {
+                    Timing::default().pack_failed_ms
+                } else {
+                    2000
+                },
+                pack_gain_bytes_min: if self.options.has_real_sizes {
+                    Timing::default().pack_gain_bytes_min
+                } else {
+                    self.options.fills_disks.then_some(super::filling::GAIN_BYTES_MIN)
                 },
                 proxy_forgotten_ms: if self.options.forgets_proxies { 1000 } else { 13_000 },
                 opening_bytes_per_s_min: 300,
@@ -124,13 +129,17 @@ impl World {
             index_every_ms: 300,
             record_cache_bytes: self.record_cache_bytes,
             invalidations_at_once: INVALIDATIONS_AT_ONCE / SCALE as usize,
-            large_commit_bytes: LARGE_COMMIT_BYTES / if self.options.starving { SCALE } else { 1 },
+            large_commit_bytes: self.large_commit_bytes(),
             fetch_bytes_per_s_max: None,
             pacing: SIM_PACING,
             kept: Arc::new([]),
             disk,
             log: self.trace.logger(),
         }
+    }
+
+    pub(super) fn large_commit_bytes(&self) -> u64 {
+        LARGE_COMMIT_BYTES / if self.options.starving { SCALE } else { 1 }
     }
 
     pub(super) fn start(&mut self, node: usize) {
@@ -163,7 +172,7 @@ impl World {
         let opened = self.trace.said(BAD_BASE);
         let by_index = self.trace.said(BY_INDEX);
         let started = known.map_err(|error| error.to_string()).and_then(|known| {
-            if self.options.has_reserves || self.options.crowding.is_some() {
+            if self.options.has_reserves || self.options.has_real_sizes {
                 reserve::create(&*disk).map_err(|error| error.to_string())?;
             }
             setup.born = known.born;
@@ -236,7 +245,7 @@ impl World {
             tasks: Vec::new(),
             batch: 0,
             disk_busy: false,
-            performer: DiskTaskExecutor::default(),
+            performer: DiskTaskExecutor::waiting_for_space(),
             records: VecDeque::new(),
             raft_busy: false,
             jobs: BTreeMap::new(),
@@ -378,6 +387,7 @@ impl World {
     pub(super) fn look(&mut self, node: usize) {
         let medium = self.hosts[node].medium.clone();
         self.ledger.look(node, &medium);
+        self.update_shared_disk();
         let met = medium.lock().take_rotten_reads();
         if met > 0 {
             World::add(&mut self.sometimes, "rot met by a read", met);

@@ -198,10 +198,10 @@ impl World {
         links.into_iter().for_each(|link| self.break_link(link, 3000));
     }
 
-    fn with_read_options(&self, mut core: Proxy) -> Proxy {
+    fn with_options(&self, mut core: Proxy) -> Proxy {
         self.options.max_staleness_us.into_iter().for_each(|us| core.allow_local_reads(us));
         self.options.snapshot_reads_ms.into_iter().for_each(|ms| core.allow_snapshot_reads(ms));
-        core
+        core.with_large_commit_threshold(self.large_commit_bytes())
     }
 
     /// Hands the proxy's state over to a new program. Its links close, and what clients send waits in their sockets.
@@ -217,7 +217,7 @@ impl World {
             self.count("handover while clients wait");
         }
         let core = Proxy::restore(self.proxy_setup(proxy), &saved).expect("it was just saved");
-        self.running(proxy).core = self.with_read_options(core);
+        self.running(proxy).core = self.with_options(core);
         std::mem::take(&mut self.running(proxy).links)
             .into_values()
             .for_each(|link| self.break_link(link, 3000));
@@ -231,7 +231,7 @@ impl World {
         self.trace.line(format_args!("p{proxy} starts"));
         self.proxies.made += 1;
         let core = Proxy::new(self.proxy_setup(proxy));
-        let core = self.with_read_options(core);
+        let core = self.with_options(core);
         let (life, (inbox, conns, links)) = (self.proxies.made, Default::default());
         self.proxies.all[proxy] = Some(ProxyProcess {
             core,

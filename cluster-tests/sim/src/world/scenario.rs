@@ -12,7 +12,7 @@
 //!   met. The story then continues, because the properties must hold anyway. A test decides how many seeds may miss.
 //!
 //! Nodes are numbered from 0, and each node has one client with the same number. The verbs of a story are in `nodes`,
-//! `clients`, `messages` and `admin`.
+//! `clients`, `messages`, `admin` and `space`.
 
 mod admin;
 mod clients;
@@ -20,6 +20,7 @@ mod crash_point;
 mod messages;
 mod nodes;
 mod run;
+mod space;
 
 use std::collections::BTreeSet;
 use std::panic::resume_unwind;
@@ -31,6 +32,7 @@ pub use messages::{MessageCopy, MessageKind, Receivers};
 pub use run::{Outcome, Setup, Story, check};
 
 use super::World;
+pub use super::rest::Work;
 use crate::ledger::Ledger;
 
 /// The limit of a wait, in simulated time.
@@ -69,6 +71,14 @@ pub(super) struct Hooks {
     pub(super) never_master: Option<usize>,
     /// The file that every node imports when it starts.
     pub(super) import: Option<Vec<u8>>,
+    /// The size of a disk that all nodes share.
+    shared_disk_bytes: Option<u64>,
+}
+
+impl Hooks {
+    pub(super) fn has_crash_point(&self) -> bool {
+        self.crash_point.crash.is_some()
+    }
 }
 
 impl Scenario {
@@ -98,6 +108,13 @@ impl Scenario {
         let before = self.elections();
         self.pass(time);
         self.elections() - before
+    }
+
+    /// What the nodes do during a part of the story.
+    pub fn work_during(&mut self, part: impl FnOnce(&mut Scenario)) -> Work {
+        let before = self.world.work();
+        part(self);
+        self.world.work().since(before)
     }
 
     /// How many elections have begun.

@@ -10,9 +10,9 @@ use crate::SlowJob;
 use crate::client::{Client, Order, Pace};
 
 /// The counters: of the job and its rivals, of a second job and its rival, and the first of the bystanders'.
-const HOT: usize = 0;
+pub(super) const HOT: usize = 0;
 const OTHER_HOT: usize = 1;
-const UNRELATED: usize = 2;
+pub(super) const UNRELATED: usize = 2;
 
 /// How long an attempt of the job works, in microseconds.
 const WORK_US: u64 = 700_000;
@@ -26,7 +26,7 @@ const ORDER_US_MAX: u64 = 30_000_000;
 
 /// What a job does between a conflict and its next attempt.
 #[derive(Clone, Copy, Debug)]
-enum Retry {
+pub(super) enum Retry {
     OneSync,
     /// One to six syncs, without a pause.
     SyncsAtOnce,
@@ -42,8 +42,11 @@ impl World {
     pub(super) fn last_slow_job(&mut self) {
         let Some(kind) = self.options.slow_job else { return };
         self.rest_equal();
-        let rivals = [(); 2].map(|()| self.fast_writer(HOT));
+        let rival_count = if kind == SlowJob::UsesManyObjects { 0 } else { 2 };
+        let rivals = Vec::from_iter((0..rival_count).map(|_| self.fast_writer(HOT)));
         match kind {
+            SlowJob::HasWarmCache => self.check_cached_objects_stay_free(),
+            SlowJob::UsesManyObjects => self.check_job_over_many_objects(),
             SlowJob::Writes => self.check_only_rivals_wait(),
             SlowJob::AbortsRepeatedly => {
                 for retry in
@@ -173,7 +176,7 @@ impl World {
         self.clients.len() - 1
     }
 
-    fn fast_writer(&mut self, counter: usize) -> usize {
+    pub(super) fn fast_writer(&mut self, counter: usize) -> usize {
         let home = self.rng.index(self.hosts.len() + 1);
         let writer = self.prompt_client(home);
         self.clients[writer].only_counter = Some(counter);
@@ -182,7 +185,7 @@ impl World {
     }
 
     /// A client that follows orders, and has begun a commit of this counter before.
-    fn new_job(&mut self, counter: usize) -> usize {
+    pub(super) fn new_job(&mut self, counter: usize) -> usize {
         let home = self.rng.index(self.hosts.len() + 1);
         let job = self.prompt_client(home);
         self.clients[job].await_orders();
@@ -195,7 +198,7 @@ impl World {
         job
     }
 
-    fn get_through(&mut self, job: usize, retry: Retry, work: Order) {
+    pub(super) fn get_through(&mut self, job: usize, retry: Retry, work: Order) {
         let retries = match retry {
             Retry::Alternating => [Retry::OneSync, Retry::BackOff].repeat(ATTEMPTS_MAX),
             always => vec![always; ATTEMPTS_MAX],
@@ -236,7 +239,7 @@ impl World {
     }
 
     /// Returns whether the order was carried out without a conflict.
-    fn carry_out(&mut self, job: usize, order: Order) -> bool {
+    pub(super) fn carry_out(&mut self, job: usize, order: Order) -> bool {
         let is_ready = |world: &mut World| {
             world.clients[job].connection.is_some() && world.clients[job].plans_are_done()
         };
@@ -249,12 +252,12 @@ impl World {
         self.clients[job].conflicts == conflicts_before
     }
 
-    fn idle(&mut self, us: u64) {
+    pub(super) fn idle(&mut self, us: u64) {
         self.until(self.now + us, |_| false);
     }
 
     /// The long waits of a client since the last call.
-    fn take_stalls(&mut self, client: usize) -> Vec<u64> {
+    pub(super) fn take_stalls(&mut self, client: usize) -> Vec<u64> {
         let pace = self.clients[client].pace.as_mut().expect("the client is measured");
         pace.waits_us.drain(..).filter(|us| *us >= STALL_US).collect()
     }

@@ -2,6 +2,7 @@
 //! `crash_enumeration` have all of them.
 
 macro_rules! scenario_test {
+    ($story:ident, $seeds:literal, $may_miss:literal, thorough) => {};
     ($story:ident, $seeds:literal, $may_miss:literal) => {
         mod $story {
             /// With the fewest seeds of which one must reach the story's situation.

@@ -10,6 +10,8 @@ short_and_long!(
     a_turn_ends_when_a_reader_has_succeeded,
     a_job_that_gives_up_costs_one_more_turn,
     a_snapshot_outlives_the_moves_of_its_proxy,
+    a_turn_leaves_a_warm_cache_alone,
+    a_job_over_many_objects_gets_through_in_its_share_of_the_time,
 );
 
 /// Every second seed has a cluster of one node.
@@ -36,4 +38,12 @@ fn a_job_that_gives_up_costs_one_more_turn(length: Length) {
 fn a_snapshot_outlives_the_moves_of_its_proxy(length: Length) {
     let options = Options::with_slow_job(SlowJob::Reports);
     length.all_happen(&options, 12, &["snapshot read after a move"]);
+}
+
+fn a_turn_leaves_a_warm_cache_alone(length: Length) {
+    length.run(4, 24, options(SlowJob::HasWarmCache));
+}
+
+fn a_job_over_many_objects_gets_through_in_its_share_of_the_time(length: Length) {
+    length.run(2, 8, options(SlowJob::UsesManyObjects));
 }

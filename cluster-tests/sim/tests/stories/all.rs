@@ -7,17 +7,17 @@
 //! defines `scenario_test!`, which says what test it makes of a story.
 
 /// Defines a story and its test. The test runs so many seeds, which vary the timing. No seed may violate a property,
-/// and at most `may_miss` seeds may miss the story's situation.
+/// and at most `may_miss` seeds may miss the story's situation. `thorough` keeps a story out of the quick suite.
 macro_rules! scenario {
     (
         $(#[doc = $doc:literal])*
-        #[seeds($seeds:literal, may_miss = $may_miss:literal)]
+        #[seeds($seeds:literal, may_miss = $may_miss:literal $(, $suite:ident)?)]
         fn $name:ident($setup:ident: $type:ty) $body:block
     ) => {
         $(#[doc = $doc])*
         pub fn $name($setup: $type) $body
 
-        scenario_test!($name, $seeds, $may_miss);
+        scenario_test!($name, $seeds, $may_miss $(, $suite)?);
     };
 }
 
@@ -31,6 +31,7 @@ mod packs;
 mod quarantine;
 mod repeats;
 mod restarts;
+mod tight_disks;
 
 use packmaster_core::mutants::Mutant;
 use packmaster_sim::scenario::Story;
@@ -81,6 +82,23 @@ pub fn story_for(mutant: Mutant) -> Option<Story> {
         M::BadBaseServed => restarts::a_damaged_base_is_repaired_before_it_is_read,
         M::LogNotAwaited => restarts::a_started_node_accepts_nothing_before_it_has_the_raft_log,
         M::GoneStillReported => restarts::a_master_that_stops_at_its_report_is_asked_again,
+        M::UnmarkedFileAwaited | M::LargeLiveDataAwaited => {
+            tight_disks::no_commit_waits_on_a_disk_without_garbage
+        }
+        M::QuarterRoomTaken | M::FindingHoldsForEver | M::AwaitedJobThrottled => {
+            tight_disks::unreachable_objects_leave_the_room_for_a_pack
+        }
+        M::LastRoomTakenUnmarked => {
+            tight_disks::a_large_deletion_is_noticed_before_the_last_room_is_gone
+        }
+        M::MarkPauseNeverGrows => tight_disks::marks_become_rare_and_still_find_orphaned_data,
+        M::MasterWithoutRoomBuilds => tight_disks::a_shared_disk_with_room_for_two_bases_is_packed,
+        M::PackPauseNeverGrows | M::PauseOutlastsNewRoom => {
+            tight_disks::failing_packs_become_rare_until_the_disk_grows
+        }
+        M::RoomHandoverNotCounted => tight_disks::handovers_that_gain_no_room_become_rare,
+        M::OlderFileKeptOnFullDisk => tight_disks::an_older_file_goes_when_a_write_finds_no_space,
+        M::BaseKeptOnFullDisk => tight_disks::an_unfinished_base_goes_when_a_write_finds_no_space,
         _ => return None,
     })
 }

@@ -48,6 +48,11 @@ impl Scenario {
         self.wait_until("durability is all", |cluster| cluster.world.all_since.is_some());
     }
 
+    pub fn set(&mut self, name: &str, value: &str) {
+        let setting = ConfigSet { name: name.into(), value: value.into() };
+        self.request(self.reachable_node(), Verb::ConfigSet(setting));
+    }
+
     /// Asks for the removal of a member, and does not wait.
     pub fn force_removal(&mut self, node: usize, through: usize) {
         let remove = RemoveMember { node: name_of(node), force: true, ..RemoveMember::default() };
@@ -88,7 +93,7 @@ impl Scenario {
     }
 
     pub fn start_pack(&mut self) -> StartedPack {
-        let generation_before = self.generations().max().unwrap_or(0);
+        let generation_before = self.generation();
         let pack = StartedPack { generation_before, seals_before: self.seals() };
         self.world.ask(self.reachable_node(), Verb::Pack(Pack { verb: PackVerb::Start.into() }));
         pack
@@ -115,6 +120,11 @@ impl Scenario {
     pub fn cancel_pack(&mut self) {
         self.world.ask(self.reachable_node(), Verb::Pack(Pack { verb: PackVerb::Cancel.into() }));
         self.wait_until("the pack is cancelled", |cluster| !cluster.ledger().is_packing());
+    }
+
+    /// The newest generation that a node has.
+    pub fn generation(&self) -> u64 {
+        self.generations().max().unwrap_or(0)
     }
 
     fn seals(&self) -> u64 {

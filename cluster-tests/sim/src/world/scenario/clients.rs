@@ -125,7 +125,7 @@ impl Scenario {
         self.world.book.acked
     }
 
-    fn wake(&mut self, client: usize) -> &mut Client {
+    pub(super) fn wake(&mut self, client: usize) -> &mut Client {
         self.world.turn(client, 1000);
         self.world.clients[client].quiet = false;
         &mut self.world.clients[client]

@@ -116,6 +116,14 @@ impl Setup {
         self
     }
 
+    /// The disks have this size, and the nodes watch their space as shipped.
+    pub fn with_disks_of_mib(&mut self, mib: u64) -> &mut Setup {
+        self.options.disk_bytes = Some(mib << 20);
+        self.options.has_real_sizes = true;
+        self.options.wait_max_ms = 60_000;
+        self
+    }
+
     /// Raft logs are rewritten after this many entries.
     pub fn compacting_every(&mut self, entries: u64) -> &mut Setup {
         self.options.compact_every = Some(entries);
@@ -142,8 +150,10 @@ impl Setup {
         let trace = Trace::new(std::env::var("SIM_ECHO").is_ok());
         let mut world = World::new(self.seed, &options, trace);
         world.keep_generations = 1;
-        // The base then has a few blocks, so that there is a crash point before each of them.
-        world.block_bytes = 1024;
+        if !options.has_real_sizes {
+            // The base then has a few blocks, so that there is a crash point before each of them.
+            world.block_bytes = 1024;
+        }
         self.hooks.crash_point.changes = vec![0; world.hosts.len()];
         world.scenario = Some(std::mem::take(&mut self.hooks));
         for node in 0..world.hosts.len() {

@@ -1,0 +1,79 @@
+//! Slow jobs (`slow_jobs`) with many objects: in the cache, where a turn must leave them alone, or in one transaction,
+//! where a turn must widen and grow.
+
+use super::World;
+use super::slow_jobs::{HOT, Retry, UNRELATED};
+use crate::client::{Order, RowTask};
+
+const ROWS: usize = 100;
+/// How long the job works on each row, in microseconds.
+const ROW_WORK_US: u64 = 15_000;
+/// The number of tries that the guide asks for.
+const TRIES_MAX: usize = 10;
+const MINUTE_US: u64 = 60_000_000;
+/// Longer than an attempt, and so than any turn.
+const TURN_US_MAX: u64 = 3_000_000;
+
+impl World {
+    /// The job has once read all rows, and now competes for a counter. Another client changes rows.
+    pub(super) fn check_cached_objects_stay_free(&mut self) {
+        self.create_rows();
+        let job = self.new_job(HOT);
+        (0..ROWS).for_each(|row| _ = self.carry_out(job, Order::Rows(RowTask::Read(row))));
+        let editor = self.row_writer(0..ROWS);
+        self.get_through(job, Retry::OneSync, Order::Change(HOT));
+        self.idle(TURN_US_MAX / 10);
+        let stalls = self.take_stalls(editor);
+        assert!(
+            stalls.is_empty(),
+            "violated NoNeedlessWait: a client without rivals has waited {stalls:?} us"
+        );
+    }
+
+    /// The job is repeated for a minute. Each run must get through, and the writers must keep most of the time.
+    pub(super) fn check_job_over_many_objects(&mut self) {
+        let job = self.create_rows();
+        let writers = [0, 1].map(|first| self.row_writer((first..ROWS).step_by(2)));
+        self.idle(TURN_US_MAX / 10);
+        let began = self.now;
+        while self.now < began + MINUTE_US {
+            let is_through = (0..TRIES_MAX).any(|_| self.attempt_all_rows(job));
+            assert!(
+                is_through,
+                "violated NoneStarves: a job over {ROWS} objects has failed {TRIES_MAX} times"
+            );
+        }
+        let passed_us = self.now - began;
+        for writer in writers {
+            let waited_us: u64 = self.take_stalls(writer).iter().sum();
+            assert!(
+                waited_us <= passed_us / 5 + TURN_US_MAX,
+                "violated WideTurnsAreRare: a writer has waited for {waited_us} of {passed_us} us"
+            );
+        }
+    }
+
+    /// Any invalid load ends the attempt, although a stock client may continue after some.
+    fn attempt_all_rows(&mut self, job: usize) -> bool {
+        self.carry_out(job, Order::Sync);
+        let has_read_all = (0..ROWS).all(|row| {
+            self.idle(ROW_WORK_US);
+            self.carry_out(job, Order::Rows(RowTask::Read(row)))
+        });
+        has_read_all && self.carry_out(job, Order::Rows(RowTask::Change(0)))
+    }
+
+    /// Returns the client that has created them.
+    fn create_rows(&mut self) -> usize {
+        let creator = self.new_job(UNRELATED);
+        (0..ROWS).for_each(|_| _ = self.carry_out(creator, Order::Rows(RowTask::Add { bytes: 0 })));
+        creator
+    }
+
+    fn row_writer(&mut self, rows: impl Iterator<Item = usize>) -> usize {
+        let writer = self.fast_writer(UNRELATED);
+        self.clients[writer].only_counter = None;
+        self.clients[writer].only_rows = rows.collect();
+        writer
+    }
+}
