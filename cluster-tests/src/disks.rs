@@ -22,13 +22,15 @@ pub const AS_SERVICE_USER: [&str; 4] =
 /// XFS refuses to be smaller than 300 MiB.
 const IMAGE_MIB_MIN: u64 = 320;
 
-/// The kind of a small disk. Ext4 and XFS are on loop devices, with the options that a large disk gets by default.
+/// The kind of a small disk. All but tmpfs are on loop devices, with the options that a large disk gets by default.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FileSystem {
     Tmpfs,
     /// Root can still write at least 16 MiB when nothing is free for other users.
     Ext4,
     Xfs,
+    /// It reports used and freed space late.
+    Btrfs,
 }
 
 impl FileSystem {
@@ -43,7 +45,7 @@ impl FileSystem {
 /// A small file system that every user can write to. It stays mounted on a directory until it is dropped.
 pub struct SmallDisk {
     at: PathBuf,
-    /// The free bytes of an empty ext4 or XFS. The file `padding` takes what is more than the disk's size.
+    /// The free bytes of an empty image. The file `padding` takes what is more than the disk's size.
     image_free_bytes: Option<u64>,
 }
 
@@ -65,6 +67,7 @@ impl SmallDisk {
             }
             FileSystem::Ext4 => mount_image(&["mkfs.ext4", "-q", "-b", "4096"], &image, at, mib)?,
             FileSystem::Xfs => mount_image(&["mkfs.xfs", "-q"], &image, at, mib)?,
+            FileSystem::Btrfs => mount_image(&["mkfs.btrfs", "-q"], &image, at, mib)?,
         }
         let mut disk = SmallDisk { at: at.to_path_buf(), image_free_bytes: None };
         fs::set_permissions(at, PermissionsExt::from_mode(0o1777))?;
@@ -77,7 +80,7 @@ impl SmallDisk {
         &self.at
     }
 
-    /// Changes the size, and keeps the files. Ext4 and XFS can grow to three times their first size.
+    /// Changes the size, and keeps the files. An image can grow to three times their first size.
     pub fn resize(&self, mib: u32) {
         let Some(image_free_bytes) = self.image_free_bytes else {
             let mut mount = Command::new("mount");
@@ -92,6 +95,7 @@ impl SmallDisk {
         } else {
             padding.set_len(wanted).expect("enlarge a disk");
         }
+        self.update_reported_space();
     }
 
     /// Fills the disk until about `free` bytes are left. Unless `free` is 0, space that the node releases meanwhile
@@ -109,11 +113,19 @@ impl SmallDisk {
                 wanted -= piece;
             }
         }
+        self.update_reported_space();
     }
 
     pub fn empty(&self) {
         // XFS would free the blocks of a removed file only some time later.
         self.open("ballast").set_len(0).expect("empty the ballast");
+        self.update_reported_space();
+    }
+
+    /// Btrfs would take up to 30 s.
+    fn update_reported_space(&self) {
+        rustix::fs::syncfs(File::open(&self.at).expect("open a small disk"))
+            .expect("sync a small disk");
     }
 
     /// What a user other than root can still write.

@@ -8,4 +8,5 @@ pub mod pack_objects;
 pub mod pack_room;
 pub mod real_file_systems;
 pub mod rebase;
+pub mod reported_space;
 pub mod ten_packs;

@@ -147,16 +147,54 @@ fn live_data_causes_a_warning_and_no_pack_until_some_of_it_is_deleted() {
 }
 
 #[test]
+fn a_request_for_a_pack_ends_the_pause_between_marks() {
+    if !small_disks("low space") {
+        return;
+    }
+    let cluster = Builder::default().small_disks_mib(DISK_MIB).start();
+    let mut client = StockClient::connect(cluster.nodes[0].durus);
+    (0..32).for_each(|key| store(&mut client, key));
+    let pack = || cluster.ctl(&["pack", "--wait"]);
+    let refused = pack();
+    assert_eq!(refused.code, Some(1));
+    assert!(
+        refused.stdout.contains("free up space") && !refused.stdout.contains("searching"),
+        "{}",
+        refused.stdout
+    );
+    wait_problem(&cluster, "measuring_paused");
+    client.commit("root.clear()");
+    cluster.wait_level();
+    pack().done();
+    cluster.finish();
+}
+
+#[test]
+fn the_status_says_that_packs_are_paused_and_an_administrator_need_not_wait() {
+    let cluster = Builder::default().nodes(1).start();
+    store(&mut StockClient::connect(cluster.nodes[0].durus), 0);
+    set(&cluster, "pack.rate", "1KiB");
+    set(&cluster, "pack.bytes", "1KiB");
+    cluster.wait_logged(0, "pack: marking", 1);
+    cluster.ctl(&["pack", "--cancel"]).done();
+    assert!(wait_problem(&cluster, "packs_paused").text.contains("cancelled"));
+    set(&cluster, "pack.rate", "default");
+    cluster.ctl(&["pack", "--wait"]).done();
+    assert!(!cluster.ctl(&["status"]).stdout.contains("packs_paused"));
+    cluster.finish();
+}
+
+#[test]
 fn commits_leave_a_slow_pack_the_space_that_it_needs() {
     if !small_disks("low space") {
         return;
     }
     let cluster = Builder::default().nodes(1).small_disks_mib(DISK_MIB).start();
-    cluster.ctl(&["pause"]).done();
+    set(&cluster, SETTING, "off");
     make_garbage(&cluster, 5, 12);
     wait_problem(&cluster, "pack_needed");
     set(&cluster, "pack.rate", "1KiB");
-    cluster.ctl(&["resume"]).done();
+    cluster.ctl(&["pack"]).done();
     cluster.wait_logged(0, "pack: marking", 1);
     let mut client = StockClient::connect(cluster.nodes[0].durus);
     let line = "c.abort(); import os; root[0] = Dict(data=os.urandom(1 << 20)); c.commit()";

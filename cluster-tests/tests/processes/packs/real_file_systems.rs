@@ -1,4 +1,5 @@
-//! Nodes that are not root, on ext4 and XFS. Root fills the disks, so on ext4 a node gets no block back that it frees.
+//! Nodes that are not root, on ext4, XFS and Btrfs. Root fills the disks, so on ext4 a node gets no block back that it
+//! frees.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -11,6 +12,8 @@ use cluster_tests::client::Client;
 use cluster_tests::cluster::{Builder, Cluster, command_on};
 use cluster_tests::disks::{AS_SERVICE_USER, FileSystem, SERVICE_USER};
 use cluster_tests::stock_client::StockClient;
+use packmaster::disk::posix::PosixDisk;
+use packmaster_core::storage::Disk;
 
 use crate::packs::full_disks::{
     check_one_full_disk, check_only_reads, check_reads_failovers_and_restarts, fill_all,
@@ -20,7 +23,15 @@ use crate::packs::full_disks::{
 const DISK_MIB: u32 = 64;
 
 pub fn on_ext4_and_xfs(test: &str, check: impl Fn(Builder)) {
-    for file_system in [FileSystem::Ext4, FileSystem::Xfs] {
+    on_each(&[FileSystem::Ext4, FileSystem::Xfs], test, check);
+}
+
+fn on_all_three(test: &str, check: impl Fn(Builder)) {
+    on_each(&[FileSystem::Ext4, FileSystem::Xfs, FileSystem::Btrfs], test, check);
+}
+
+fn on_each(file_systems: &[FileSystem], test: &str, check: impl Fn(Builder)) {
+    for &file_system in file_systems {
         if file_system.is_available(test) {
             println!("on {file_system:?}");
             check(Builder::default().file_system(file_system).service_user());
@@ -48,13 +59,52 @@ fn long_run_disks_have_the_size_and_nodes_the_user_that_a_test_asks_for() {
 #[test]
 #[ignore = "the long run"]
 fn long_run_disks_that_root_has_filled_allow_reads_failovers_and_restarts() {
-    on_ext4_and_xfs("disks that root has filled", check_reads_failovers_and_restarts);
+    on_all_three("disks that root has filled", check_reads_failovers_and_restarts);
 }
 
 #[test]
 #[ignore = "the long run"]
 fn long_run_a_master_whose_disk_root_has_filled_hands_over() {
-    on_ext4_and_xfs("one disk that root has filled", check_one_full_disk);
+    on_all_three("one disk that root has filled", check_one_full_disk);
+}
+
+#[test]
+#[ignore = "the long run"]
+fn long_run_written_bytes_count_as_used_at_once() {
+    on_all_three("the estimate of free space", |builder| {
+        let cluster = builder.nodes(1).small_disks_mib(100).prepare();
+        let disk = PosixDisk::new(cluster.nodes[0].small_disk().path()).private();
+        let file = disk.create("written").unwrap();
+        for mib in 0..60 {
+            file.write_at(mib << 20, &vec![7; 1 << 20]).unwrap();
+            file.sync().unwrap();
+            let free_mib = disk.free_bytes().unwrap() >> 20;
+            assert!(free_mib.abs_diff(99 - mib) <= 2, "{free_mib} MiB are free after {mib} MiB");
+        }
+    });
+}
+
+/// Btrfs counts tens of megabytes only after the node has written them.
+#[test]
+#[ignore = "the long run"]
+fn long_run_a_node_stays_up_while_a_job_writes_several_times_its_disk() {
+    on_all_three("packs under a fast job", |builder| {
+        let cluster = builder.nodes(1).small_disks_mib(160).start();
+        let mut client = StockClient::connect(cluster.nodes[0].durus);
+        client
+            .run("import durus.serialize; durus.serialize.WRITE_COMPRESSED_STATE_PICKLES = False");
+        for nth in 0..500 {
+            let line =
+                format!("c.abort(); root[{}] = Dict(data='x' * (1 << 20)); c.commit()", nth % 20);
+            // A commit may be refused while it waits for a pack.
+            cluster.wait_for("a commit", |_| {
+                let answer = client.run(&line);
+                assert!(["done", "WriteConflictError"].contains(&&*answer), "{answer}");
+                (answer == "done").then_some(())
+            });
+        }
+        cluster.finish();
+    });
 }
 
 /// The slave takes commits until it notices that it has no space, and must not take more than its file can hold.
