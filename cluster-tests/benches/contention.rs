@@ -8,6 +8,7 @@
 //!
 //! In the part `caches`, four web applications with small caches (`requests_bench.py`) share one node or proxy.
 //! In the part `bystanders`, two clients write objects of their own beside eight slow workers (`bystanders.py`).
+//! In the part `turns`, two clients write beside a long job, or beside workers with warm caches (`turn_costs.py`).
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -15,6 +16,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use cluster_tests::cluster::Builder;
+use cluster_tests::invited::InvitedCluster;
 use cluster_tests::journal::median;
 use cluster_tests::ports::Ports;
 use cluster_tests::proxy::Proxy;
@@ -25,7 +27,7 @@ use crate::requests::{Servers, drive};
 use crate::support::turns::in_turns;
 use crate::support::{Options, WORK_LIMIT};
 
-pub const PARTS: &[&str] = &["nodes", "caches", "bystanders"];
+pub const PARTS: &[&str] = &["nodes", "caches", "bystanders", "turns"];
 
 const SECONDS: f64 = 4.0;
 const RUNS: usize = 3;
@@ -46,7 +48,51 @@ pub fn run(options: &Options) {
     if options.wants("bystanders") {
         rows.extend(beside_slow_workers(options));
     }
+    if options.wants("turns") {
+        rows.extend(with_and_without_turns(options));
+    }
     println!("{}", json!({ "benchmark": "contention", "rows": rows }));
+}
+
+/// The clients use the proxy of three nodes, with and without turns, and a stock server.
+fn with_and_without_turns(options: &Options) -> Vec<Value> {
+    let dir = tempfile::tempdir_in(stock::target_dir()).expect("create a directory");
+    let ports = Ports::reserve();
+    let stock_server = stock::Server::start(&dir.path().join("stock.durus"), ports.port(0));
+    let [with_turns, without_turns] = [(); 2].map(|()| InvitedCluster::start());
+    without_turns.ctl("config set turn.max 0s");
+    let servers = [
+        ("turns", with_turns.proxy),
+        ("turn.max 0s", without_turns.proxy),
+        ("stock server", stock_server.address),
+    ];
+    let seconds = options.seconds(SECONDS).to_string();
+    println!(
+        "{:<24} {:>12} {:>8}  tries of the job (null: it has failed)",
+        "two writers beside", "commits/s", "for, s"
+    );
+    let mut rows = Vec::new();
+    for load in ["job", "workers"] {
+        let results = in_turns(options.rounds(RUNS), servers.len(), |which| {
+            let address = servers[which].1.to_string();
+            python::run_within(
+                "turn_costs.py",
+                &[load, &address, "--seconds", &seconds],
+                WORK_LIMIT,
+            )
+        });
+        for ((server, _), rounds) in servers.iter().zip(&results) {
+            let [per_s, seconds] = ["per_s", "seconds"].map(|key| {
+                median(rounds.iter().map(|round| round[key].as_f64().expect("a figure")).collect())
+            });
+            let tries = Value::from_iter(
+                rounds.iter().filter(|_| load == "job").map(|round| round["tries"].clone()),
+            );
+            println!("  {load:<8} {server:<13} {per_s:>12.0} {seconds:>8.1}  {tries}");
+            rows.push(json!({ "load": load, "server": server, "per_s": per_s, "seconds": seconds, "tries": tries }));
+        }
+    }
+    rows
 }
 
 /// Each round measures a server without workers, with competing ones and with idle ones, so the shares are paired.

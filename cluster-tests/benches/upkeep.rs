@@ -4,6 +4,9 @@
 //! Packs run on idle nodes, beside `shelf pack` of the first build. During joins and a rebase, one client commits every
 //! 10 ms. For a second rebase, the node has a file system of its own, in `/dev/shm`. The traffic is all that passes
 //! loopback, so nothing else may run.
+//!
+//! The part `stalls` has a file of 1 GiB, and gives each node a tmpfs of its own, so it needs root. It shows what
+//! commits wait for besides a disk that they share with the bulk work.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -13,12 +16,13 @@ use std::time::{Duration, Instant};
 use std::{array, fs};
 
 use cluster_tests::client::{Client, Committed, Loaded};
+use cluster_tests::disks::SmallDisk;
 use cluster_tests::invited::InvitedCluster;
 use cluster_tests::stock;
 
 use crate::support::{Options, etcd, large};
 
-pub const PARTS: &[&str] = &["packs", "idle"];
+pub const PARTS: &[&str] = &["packs", "stalls", "idle"];
 const PACK_ROWS: [&str; 10] = [
     "shelf pack, s",
     "the pack of one node, s",
@@ -30,6 +34,14 @@ const PACK_ROWS: [&str; 10] = [
     "longest commit during two joins, ms (target 50)",
     "longest commit during the rebase, ms (target 50)",
     "  if the node has its own file system",
+];
+const STALL_ROWS: [&str; 6] = [
+    "a join, s",
+    "a pack of two nodes, s",
+    "a rebase, s",
+    "longest commit during two joins, ms (target 50)",
+    "longest commit during the pack, ms",
+    "longest commit during the rebase, ms (target 50)",
 ];
 const IDLE_ROWS: [&str; 7] = [
     "an idle node, % of a processor",
@@ -53,6 +65,10 @@ pub fn run(options: &Options) {
         large::compare(options, PACK_ROWS, rounds, |program, _| {
             packs(program, &options.builds()[0], &file)
         });
+    }
+    if options.wants("stalls") {
+        let (file, _) = large::file(options.objects.unwrap_or(4_000_000));
+        large::compare(options, STALL_ROWS, rounds, |program, _| stalls(program, &file));
     }
     if options.wants("idle") {
         assert!(etcd::version().is_some(), "etcd is not installed");
@@ -110,6 +126,24 @@ fn packs(program: &Path, first_build: &Path, file: &Path) -> [f64; 10] {
         rebase_ms,
         apart_ms,
     ]
+}
+
+fn stalls(program: &Path, file: &Path) -> [f64; 6] {
+    let dir = tempfile::tempdir().expect("create a directory");
+    let disks = ["0", "1", "2"]
+        .map(|name| SmallDisk::mount(&dir.path().join(name), 16 << 10).expect("mount a tmpfs"));
+    let mut cluster = InvitedCluster::single(program, Some(file));
+    cluster.kill(0);
+    (0..).zip(&disks).for_each(|(node, disk)| cluster.move_node(node, disk.path()));
+    cluster.start_node(0, "join --data data");
+    // Each node then removes its old file.
+    cluster.ctl("config set keep.bytes 1");
+    let [(join, first_ms), (_, second_ms)] =
+        [1, 2].map(|node| beside_commits(cluster.proxy, || cluster.join(node)));
+    cluster.kill(2);
+    let (pack, pack_ms) = beside_commits(cluster.proxy, || drop(cluster.ctl(PACK)));
+    let (rebase, rebase_ms) = beside_commits(cluster.proxy, || cluster.start_node(2, "join"));
+    [join, pack, rebase, first_ms.max(second_ms), pack_ms, rebase_ms]
 }
 
 fn settle() {

@@ -71,9 +71,10 @@ impl InvitedCluster {
         drop(self.nodes.remove(&node).expect("the node runs"));
     }
 
-    /// Moves the directory of a stopped node into `parent`, and leaves a link.
+    /// Moves the directory of a stopped or future node into `parent`, and leaves a link.
     pub fn move_node(&self, node: u16, parent: &Path) {
         let [from, to] = [self.dir.path(), parent].map(|dir| dir.join(node.to_string()));
+        fs::create_dir_all(&from).expect("create a directory");
         assert!(
             Command::new("mv")
                 .args([&from, &to])
