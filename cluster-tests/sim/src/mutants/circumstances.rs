@@ -61,10 +61,6 @@ pub fn options_for(mutant: Mutant) -> Options {
         M::RefusedBeforeLookup | M::FullSlaveTakes => Options::with_full_disks(),
         M::OwnClockBelieved => Options::with_wrong_clock(),
         M::StatelessNotChecked | M::ReferencedNotTold => Options::with_computed_values(),
-        M::RestoreBuiltOnce => Options {
-            favour: vec![(weight::PACK, 20), (weight::WRONG_BUILD, 200), (weight::REPLACE, 60)],
-            ..Options::with_wrong_restores()
-        },
         M::ProxyFedUncommitted => Options {
             durability: Some("local"),
             favour: vec![(weight::SETTING, 30), (weight::CUT, 40)],

@@ -67,6 +67,7 @@ pub fn story_for(mutant: Mutant) -> Option<Story> {
             packs::a_cancelled_packs_late_seal_is_refused
         }
         M::LostBaseAwaited => packs::a_restore_ends_when_no_node_offers_its_base,
+        M::RestoreBuiltOnce => packs::the_only_builder_of_a_restore_notices_its_wrong_base,
         M::RemovedNotRefused => packs::a_link_to_a_removed_object_is_refused,
         M::DeadReferredTo => packs::a_link_to_garbage_is_refused_once_the_pack_is_sealed,
         M::ConflictForgotten => packs::a_refused_link_stays_refused_after_the_pack_is_cancelled,

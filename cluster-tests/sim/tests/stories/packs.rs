@@ -162,3 +162,23 @@ scenario!(
         cluster.pack();
     }
 );
+
+scenario!(
+    /// The slaves have lost the file with that state, so they would fetch the master's base without comparing it.
+    #[seeds(3, may_miss = 0)]
+    fn the_only_builder_of_a_restore_notices_its_wrong_base(setup: &mut Setup) {
+        let cluster = setup.start_voters(3);
+        cluster.commit(8);
+        cluster.pack();
+        let [master, slaves @ ..] = cluster.master_and_slaves::<3>();
+        slaves.into_iter().for_each(|slave| cluster.remove_file(slave, "g00000001.durus"));
+        cluster.spoil_next_build(master);
+        cluster.wait_for_equal_files();
+        cluster.pass(seconds(1));
+        cluster.start_restore(4);
+        cluster.wait_until("the restore begins", |cluster| cluster.ledger().is_packing());
+        cluster.wait_until("the restore ends", |cluster| !cluster.ledger().is_packing());
+        cluster.commit(3);
+        cluster.expect("nothing is restored", cluster.generation() == 2);
+    }
+);
