@@ -38,7 +38,7 @@ pub struct Timing {
     pub straggler_ms: u64,
     /// A pack that an election cancelled starts again when the new master has been open for this long.
     pub pack_again_ms: u64,
-    /// After a failed pack, no automatic pack begins for this long, unless disk space is low.
+    /// The first pause of automatic packs after a failure. While disk space is low, it is the longest one.
     pub pack_failed_ms: u64,
     /// When disk space is low, a pack must free at least this many bytes (`policy::low_space`). None: nodes do not
     /// watch their space, which would change the runs of simulated seeds.

@@ -85,9 +85,13 @@ pub(super) fn successor_of_master_without_room(
 ) -> Option<NodeId> {
     let (master, _) = view.state.master()?;
     let beat = view.heartbeat(master)?;
+    // A master that has begun to build has found the room for that.
+    let has_begun = pack.built_bases.contains_key(&master)
+        || super::reported_progress(view, pack, master)
+            .is_some_and(|progress| progress.phase == "build");
     let lacks_room = disk_space::reported_sizes(beat).is_some()
         && pack_start::check_room(beat, beat).is_err()
-        && !pack.built_bases.contains_key(&master);
+        && !has_begun;
     if !lacks_room || view.state.restoring().is_some() || mutant!(MasterWithoutRoomBuilds) {
         return None;
     }

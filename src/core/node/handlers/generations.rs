@@ -185,9 +185,15 @@ impl GenerationHandler {
         self.old_files.rescan_directory_soon();
     }
 
-    /// The jobs of a mark or a pack that holds back commits. A pack of a damaged file holds back the backups.
+    /// The jobs of a mark or a pack that holds back commits, and of a rebase, since that pack may need this node. A
+    /// pack of a damaged file holds back the backups.
     pub fn urgent_jobs(&self, cx: &Context) -> Vec<u64> {
-        let mut jobs = self.pack.running_jobs().chain(self.space.mark_job()).peekable();
+        let mut jobs = self
+            .pack
+            .running_jobs()
+            .chain(self.space.mark_job())
+            .chain(self.rebase_job())
+            .peekable();
         let is_urgent = jobs.peek().is_some()
             && (self.space.are_commits_held(cx) || local_file::is_damage_only_garbage(cx));
         jobs.filter(|_| is_urgent && !mutant!(UrgentJobStarves)).collect()

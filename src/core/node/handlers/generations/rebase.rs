@@ -119,9 +119,13 @@ impl GenerationHandler {
 
     // ---- rebasing onto a base ----
 
+    pub(super) fn rebase_job(&self) -> Option<u64> {
+        let Some(RebaseStage::Making { base_stage, .. }) = &self.rebase else { return None };
+        base_stage.running_job()
+    }
+
     pub fn is_rebase_job(&self, job: u64) -> bool {
-        matches!(&self.rebase, Some(RebaseStage::Making { base_stage, .. })
-            if base_stage.running_job() == Some(job))
+        self.rebase_job() == Some(job)
     }
 
     pub fn on_rebase_progress(&mut self, job: u64, permille: u32, cx: &mut Context) {
