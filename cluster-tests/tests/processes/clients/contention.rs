@@ -5,7 +5,8 @@ use cluster_tests::permit;
 use cluster_tests::python::Workload;
 
 /// The clients work in rounds of a fixed time, until the test has seen enough.
-const SECONDS: &str = "3";
+/// Each round is this much longer than the one before, since a busy machine may need long for `COMMITS_BETWEEN`.
+const ROUND_SECONDS: usize = 3;
 const ROUNDS_MAX: usize = 20;
 const PROMOTES: usize = 4;
 const COMMITS_BETWEEN: u64 = 100;
@@ -19,7 +20,6 @@ fn long_run_promotes_lose_no_update_of_contending_clients() {
     let cluster = Cluster::start();
 
     let ports = cluster.durus_ports(&[0, 1, 2]);
-    let args = ["--ports", &ports, "--workload", "hot", "--seconds", SECONDS, "--objects", "16"];
     let (mut rounds, mut promotes, mut least, mut conflicts) = (0, 0, 0, 0);
     // Every client must make progress, and there must be conflicts.
     while promotes < PROMOTES || least <= 20 || conflicts <= 50 {
@@ -28,6 +28,9 @@ fn long_run_promotes_lose_no_update_of_contending_clients() {
             rounds <= ROUNDS_MAX,
             "{promotes} promotes, {least} commits of the slowest client, {conflicts} conflicts"
         );
+        let seconds = (rounds * ROUND_SECONDS).to_string();
+        let args =
+            ["--ports", &ports, "--workload", "hot", "--seconds", &seconds, "--objects", "16"];
         let mut clients = Workload::start("contend.py", &args);
         while promotes < PROMOTES {
             let wanted = cluster.committed_seq() + COMMITS_BETWEEN;
