@@ -398,7 +398,7 @@ impl FileReconstructor {
         slog::warn!(cx.log, "damaged blocks are reconstructed from the damaged files of other nodes; the old bytes are \
             kept in orphans/"; "generation" => target_file.generation().0, "offset" => blocks.first(),
             "blocks" => blocks.len());
-        cx.damage.add_to_repaired_count(blocks.len() as u64);
+        cx.damage.count_as_repaired(target_file.generation(), blocks.iter().copied());
         cx.damage.mark_blocks_intact(target_file.generation(), blocks.iter().copied(), cx.now);
         cx.damage.make_all_repairs_due(cx.now);
         cx.emit(Event::Repaired);

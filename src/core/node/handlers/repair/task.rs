@@ -270,7 +270,7 @@ impl BlockRepair {
         }
         match mended {
             RepairOutcome::Done => {
-                cx.damage.add_to_repaired_count(case.block_lengths.len() as u64);
+                cx.damage.count_as_repaired(case.generation, case.block_lengths.keys().copied());
                 let how = "written again; the damaged bytes are kept in orphans/";
                 self.finish_task_as_repaired(how, source_peer, cx);
             }

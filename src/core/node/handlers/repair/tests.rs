@@ -249,6 +249,23 @@ fn a_client_that_needs_a_damaged_block_is_answered_after_the_repair_and_others_a
 }
 
 #[test]
+fn a_block_that_is_reconstructed_during_its_repair_counts_once() {
+    let mut fixture = Fixture::new(3);
+    let place = fixture.place(20);
+    fixture.flip(place);
+    let (peer, request) = asked(&fixture.load(CLIENT, 20)).remove(0);
+
+    let (generation, block) = (fixture.core.cx.file.generation(), [request.offset]);
+    fixture.core.cx.damage.count_as_repaired(generation, block.into_iter());
+    fixture.core.cx.damage.mark_blocks_intact(generation, block.into_iter(), fixture.now);
+    let good = fixture.good.clone();
+    fixture.gives(peer, &request, &good);
+
+    assert!(fixture.is_healed());
+    assert_eq!(fixture.core.cx.damage.repaired_block_count(), 1);
+}
+
+#[test]
 fn peers_that_refuse_send_wrong_bytes_or_are_silent_are_replaced_by_the_next_one() {
     let mut fixture = Fixture::new(5);
     let place = fixture.place(20);

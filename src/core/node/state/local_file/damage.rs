@@ -127,8 +127,12 @@ impl DamagedBlockTable {
         }
     }
 
-    pub fn add_to_repaired_count(&mut self, blocks: u64) {
-        self.repaired_block_count += blocks;
+    /// Call this before `mark_blocks_intact`. A repair and a reconstruction may both write a block, which counts once.
+    pub fn count_as_repaired(&mut self, generation: Generation, blocks: impl Iterator<Item = u64>) {
+        let is_counted =
+            |key| !self.suspects.contains_key(&key) && self.recently_repaired.contains_key(&key);
+        self.repaired_block_count +=
+            blocks.filter(|block| !is_counted((generation, *block))).count() as u64;
     }
 
     pub fn add_to_vouched_count(&mut self, blocks: u64) {
