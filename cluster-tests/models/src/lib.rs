@@ -9,10 +9,12 @@
 //! rule whose absence nobody notices is not needed, or its model is too weak.
 
 pub mod archiver;
+pub mod commit_room;
 pub mod data_voters;
 pub mod early_promise;
 pub mod election;
 pub mod identity;
+pub mod known_voters;
 pub mod log;
 pub mod outdated_file;
 pub mod packs;

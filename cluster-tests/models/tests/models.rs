@@ -561,6 +561,31 @@ fn each_rule_for_giving_up_a_file_is_needed() {
     fall("outdated file", OutdatedFile::new(OUTDATED).without(OrphansSaved), "NothingErased");
 }
 
+// ---- a proxy and former voters ----
+
+#[test]
+fn a_proxy_goes_back_only_with_a_majority_and_each_rule_is_needed() {
+    use packmaster_models::known_voters::{KnownVoters, Rule, Scope};
+    let _guard = one_at_a_time();
+    let model = || KnownVoters::new(Scope { nodes: 4, changes: 3 });
+    hold("known voters", model());
+    fall("known voters", model().without(Rule::KnownMajority), "ProxyNeverGoesBack");
+    fall("known voters", model().without(Rule::VotersStored), "ProxyNeverGoesBack");
+    fall("known voters", model().without(Rule::DisksCompared), "ProxyNeverGoesBack");
+    fall("known voters", model().without(Rule::LaterVotersAccepted), "Liveness");
+}
+
+#[test]
+fn long_commits_take_turns_and_each_rule_is_needed() {
+    use packmaster_models::commit_room::{CommitRoom, Rule, Scope};
+    let _guard = one_at_a_time();
+    let model = || CommitRoom::new(Scope { senders: 3, messages: 3 });
+    hold("commit room", model());
+    for rule in [Rule::RoomAwaited, Rule::KeptUntilStored, Rule::CopyCompared] {
+        fall("commit room", model().without(rule), "CommitsFitMemory");
+    }
+}
+
 // ---- still larger scopes ----
 
 #[test]
