@@ -18,6 +18,8 @@ fn main() -> Result<(), Box<dyn Error>> {
         .boxed(".packmaster.control.Beat.rot")
         .boxed(".packmaster.control.ArchiveReport.verification")
         .boxed(".packmaster.control.Process.container")
+        .boxed(".packmaster.control.Process.memory")
+        .boxed(".packmaster.proxy.Ping.oversized_commit")
         .boxed(".packmaster.admin.ArchiveTurn.stored")
         .boxed(".packmaster.admin.ArchiveTurn.refused_backup")
         .boxed(".packmaster.replication.Append.piece")

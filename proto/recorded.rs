@@ -85,6 +85,8 @@ messages!(
     control::Maintenance,
     control::GarbageMark,
     control::Member,
+    control::MemoryLimit,
+    control::OversizedCommit,
     control::Process,
     control::Quarantine,
     control::Replacements,

@@ -145,6 +145,14 @@ pub const REQUEST_FORGOTTEN_MS: u64 = 60_000;
 
 // ---- clients ----
 
+/// A node compares the memory limits of the voters this often.
+pub(crate) const MEMORY_LIMITS_READ_MS: u64 = 20;
+/// The status shows a commit that was too large for this long. The log has at most one in this time.
+pub(crate) const OVERSIZED_REPORTED_MS: u64 = 600_000;
+pub(crate) const OVERSIZED_LOGGED_MS: u64 = 1000;
+/// An announced commit loses its place in the queue if its sender has not repeated the announcement for this long.
+pub(crate) const ANNOUNCEMENT_LASTS_MS: u64 = 3000;
+
 /// An unanswered request to the master is sent again after this long.
 pub const ASK_AGAIN_MS: u64 = 300;
 /// After a master has opened, every living node registers its sessions within this time. Only then are oids of the
@@ -266,6 +274,8 @@ pub(crate) const REBASE_AGAIN_MS_MAX: u64 = 60_000;
 pub const ARCHIVER_PATIENCE_MS: u64 = 1000;
 /// A node that could not write to the archive is passed over for this long, so a dead store does not fill the history.
 pub const ARCHIVE_FAILED_MS: u64 = 600_000;
+/// Nobody can undo a loss, so it is reported for this long. The alert `PackmasterTransactionsLost` lasts as long.
+pub const LOSS_REPORT_DURATION_US: u64 = 3_600_000_000;
 /// A peer that does not answer a request for transactions within this time is replaced by the next peer.
 pub const TAIL_FETCH_PATIENCE_MS: u64 = 700;
 /// The node that reported the greatest position, and has not written it yet, is asked again after this long.

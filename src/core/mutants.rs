@@ -376,6 +376,13 @@ mutants! {
     ProposalsPileUp: "a command that waits in the Raft log is not appended again", "packmaster 0.4.0";
     PromiseAwaitsRaft: "after the loss of a master, the voters promise while Raft stores the fence", "packmaster 0.4.0";
     @not_exported
+    LeadGivenToAnyVoter: "a leaving Raft leader hands over to a voter that has the log", "packmaster 0.6.0";
+    // Commits and memory.
+    ResentWithoutEnd: "a commit is abandoned after a few masters have failed with it", "packmaster 0.6.0";
+    ResentForNobody: "a commit whose client has left is not sent again after a failure", "packmaster 0.6.0";
+    SuspectsSentTogether: "commits get their last try one by one, the shortest first", "design";
+    OnlyOwnMemoryCounts: "a commit must fit the data voter with the least memory", "packmaster 0.6.0";
+    RoomNotAwaited: "a long commit is received only when there is room for it", "packmaster 0.6.0";
     // Room for a pack.
     PackRoomTaken: "commits never take the room that a majority needs for a pack", "packmaster 0.5.0";
     FindingHoldsForEver: "a mark's finding holds only until the file has grown by a worthwhile gain", "design";
@@ -435,6 +442,19 @@ mutants! {
     ProgressTakenForWaiting: "a turn that was too short grows if its client was making progress", "packmaster 0.6.0";
     BaseKeptOnFullDisk: "a node gives up an unfinished base when a write finds no space", "packmaster 0.6.0";
     OlderFileKeptOnFullDisk: "a node gives up older files when a write finds no space", "packmaster 0.6.0";
+    // What a started node waits for.
+    AnyPeersVotersElect: "a started node waits for a leader only if the voters of each peer can elect one", "design";
+    LearnersVotersCount: "a peer that cannot campaign has no say in whether the others can elect", "design";
+    // The status and its advice.
+    SafeWithoutVoters: "data is called safe only if every majority has a sound voter that answers", "packmaster 0.6.0";
+    CutOffNodeJudges: "a node that is cut off does not say that the cluster takes no commits", "packmaster 0.6.0";
+    OwnMembersBelieved: "the members are current only if a majority of them agrees", "packmaster 0.6.0";
+    AbsentMemberStays: "the advice for a member that stays away includes its removal", "packmaster 0.6.0";
+    ExcludedNodeAdvises: "a node that takes no part names a node to ask", "packmaster 0.6.0";
+    ReplaceNeverForced: "the advice for a new disk works although another voter is missing", "packmaster 0.6.0";
+    // A proxy and a rollback.
+    FormerVotersFollowed: "a proxy follows no node with older voters than it has served", "packmaster 0.6.0";
+    KnownVotersForgotten: "a proxy's next process knows which voters it has served", "packmaster 0.6.0";
 }
 
 #[cfg(debug_assertions)]
