@@ -261,8 +261,13 @@ impl Driver {
 
     /// A node must apply everything that it knows to be committed before it campaigns: it may be a change of the
     /// voters. See also `installing`.
+    ///
+    /// raft-rs also asserts that a new leader has stored all its entries. A request for votes leaves only after that,
+    /// but the only voter wins at once.
     fn may_campaign(&self) -> bool {
-        !self.installing() && self.raw_node.raft.raft_log.committed <= self.applied_index
+        let log = &self.raw_node.raft.raft_log;
+        let could_lead = self.members.voters.len() > 1 || log.persisted == log.last_index();
+        !self.installing() && log.committed <= self.applied_index && could_lead
     }
 
     /// Whether a leader's snapshot is in memory but not durable yet. raft-rs would panic if an election started now,

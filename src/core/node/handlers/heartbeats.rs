@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use packmaster_proto::control::peer_message::Kind;
-use packmaster_proto::control::{Beat, Disbelief, Lacking, NodeReport, OddityKind};
+use packmaster_proto::control::{Beat, Disbelief, Lacking, NodeReport, OddityKind, Process};
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
@@ -16,7 +16,7 @@ use crate::delays::{
     PROCESS_REPORT_EVERY_MS, REPORT_EVERY_MS, RetryTimer,
 };
 use crate::node::state::{
-    Context, HandlerResult, consensus, local_file, members, peers, speed, voter,
+    Act, Context, HandlerResult, consensus, local_file, loss_signs, members, peers, speed, voter,
 };
 use crate::plausible::ImplausibleNumber;
 use crate::replication::wire;
@@ -157,7 +157,11 @@ pub fn on_heartbeat(from: NodeId, mut beat: Beat, cx: &mut Context) -> HandlerRe
             Some(_) => {}
         }
     }
+    let is_from_copy = beat.report().sole_voter_copy.is_some();
     cx.peers.health_mut().on_heartbeat(from, beat, cx.now);
+    if is_from_copy {
+        loss_signs::on_heartbeat_of_copy(from, cx);
+    }
     cx.request_controller_run();
     if is_new_process {
         cx.request_heartbeat();
@@ -265,7 +269,7 @@ pub fn base_heartbeat(cx: &Context) -> Beat {
         promised: voter.promised().0,
         promise_durable: voter.durable_promise().0,
         awaits_epoch: awaits_epoch.map_or(0, |epoch| epoch.0),
-        takes_part: !voter::must_stay_silent(cx),
+        takes_part: voter::may(Act::Vote, cx),
         rejoins: cx.voter.is_awaiting_raft_log(),
         raft_blank: voter::is_blank_in_raft(cx),
         founders: if voter::is_blank_in_raft(cx) { voter::founders(cx) } else { Vec::new() },
@@ -311,8 +315,24 @@ pub fn base_node_report(cx: &Context) -> NodeReport {
         process: Some(cx.setup.process.clone()),
         certificate: cx.peers.own_certificate_report().cloned(),
         enrolment: cx.peers.builtin_ca_report().cloned(),
+        members_changed: cx.control.members_changed(),
+        absent_processes: processes_of_absent_members(cx),
+        loss_seen_by_proxy_wall_us: cx.loss_signs.seen_by_proxy_wall_us(),
+        met_copies: cx.loss_signs.met_copies(),
+        unknown_member: members::unknown_member(cx).cloned(),
+        sole_voter_copy: voter::sole_voter_copy_report(cx),
         ..NodeReport::default()
     }
+}
+
+/// The members pass these on, so that a node which has started later can also say how to start an absent one.
+fn processes_of_absent_members(cx: &Context) -> BTreeMap<u64, Process> {
+    let others = cx.control.members().map(|member| member.id).filter(|id| *id != cx.setup.id);
+    let last_known = |id: NodeId| {
+        let process = peers::last_known_process(id, cx)?;
+        (process.pid != 0).then(|| (id.0, process.clone()))
+    };
+    others.filter(|id| peers::live_heartbeat(*id, cx).is_none()).filter_map(last_known).collect()
 }
 
 /// What is wrong with this node, for the status.

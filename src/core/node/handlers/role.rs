@@ -3,12 +3,17 @@
 //! A committed transaction is never lost, because a majority has it, and every later election hears from one node of
 //! that majority after the node has stopped acknowledging. To check that, read these files in this order:
 //!
-//! 1. **Promise.** `promise.rs`: a node ends its role, stores its promise, and only then reports its position.
-//! 2. **Election.** `failover/election.rs`: the Raft leader chooses a master, and the greatest reported position
-//!    becomes its floor. Each node then takes its role (`take_role_after_election`, below).
-//! 3. **Append.** `master/replicator.rs`: the master appends, and decides which answers are acknowledgements.
-//!    `slave.rs`: a slave verifies, writes and acknowledges. `slave/cut_back.rs`: it removes what the master lacks.
-//! 4. **Commit.** `master.rs`: the master reaches its floor, starts its epoch, commits what a majority has
+//! 1. **Disk.** `storage/task.rs`: writes become durable in the order of their queue, so a promise follows all earlier
+//!    appends. `state/voter/participation.rs`: a node does nothing that counts while its disk may have lost something.
+//!    The other files in `state/voter/` raise and settle such doubts.
+//! 2. **Promise.** `promise.rs`: a node ends its role, stores its promise, and only then reports its position.
+//! 3. **Election.** `failover/election.rs`: the Raft leader chooses a master, and the greatest reported position
+//!    becomes its floor. `on_elect` in `control/apply.rs` accepts one election for each epoch. Each node then takes its
+//!    role (`take_role_after_election`, below).
+//! 4. **Append.** `master/replicator.rs`: the master appends, and decides which answers are acknowledgements.
+//!    `slave.rs`: a slave verifies, writes and acknowledges. `slave/cut_back.rs`: it finds what the master lacks, and
+//!    `state/local_file/cut_back.rs` removes that, unless it is committed.
+//! 5. **Commit.** `master.rs`: the master reaches its floor, starts its epoch, commits what a majority has
 //!    (`replication/quorum.rs`), and only then opens.
 //!
 //! `slave/recovery.rs` keeps the argument true for a node that has lost data, and `master/voters.rs` when the voters
@@ -30,7 +35,7 @@ use self::open::OpenMaster;
 use self::open::acknowledged::seq_visible_on_master;
 use self::slave::Slave;
 use crate::control::{Mastership, State};
-use crate::node::state::{Context, MastershipInfo, consensus, local_file, members};
+use crate::node::state::{Act, Context, MastershipInfo, consensus, local_file, members, voter};
 use crate::replication::wire;
 use crate::types::Seq;
 
@@ -109,7 +114,7 @@ impl Role {
         };
         let is_this_process = elected.boot == cx.setup.boot || mutant!(MasterBootIgnored);
         if elected.master == me && is_this_process {
-            if cx.voter.quarantine().is_none() {
+            if voter::may(Act::Serve, cx) {
                 let are_settled =
                     elected.voters == cx.control.voters() || mutant!(OpenedNotAwaited);
                 let voters = DataVoters::new(elected.voters.clone(), are_settled);

@@ -47,9 +47,10 @@ pub(super) fn open_raft_log(
         None => founding_members.len(),
         Some(snapshot) => State::decode(&snapshot.data).map_or(1, |state| state.members().count()),
     };
-    let others = now_members > 1;
     let marked = disk.exists(REJOINING)?;
     let outdated = marked && disk.exists(AMNESIAC)?;
+    // Only another member can have made this node rejoin, even if neither its log nor its configuration has one.
+    let others = now_members > 1 || outdated || (marked && recovered.is_empty());
     if outdated && !recovered.is_empty() {
         lost.raft_log = Some("is older than what this node has reported to others".into());
     }

@@ -11,7 +11,9 @@ use serde::{Deserialize, Serialize};
 use self::backoff::CampaignBackoff;
 pub use self::{control::*, leadership::*, proposal::*};
 use crate::delays::RetryTimer;
+use crate::node::state::Context;
 use crate::raft::Driver;
+use crate::types::Epoch;
 use crate::types::Now;
 
 /// This node's Raft driver and its timers. Times are in microseconds of the monotonic clock.
@@ -26,6 +28,8 @@ pub struct Consensus {
     /// When Raft last had nothing more to give to the disk.
     last_fully_written_time: Now,
     lead_transfer_timer: RetryTimer,
+    /// The newest epoch that this process has seen to begin without a failure.
+    last_planned_epoch: Option<Epoch>,
     /// The Raft log was last compacted up to this index.
     compacted_index: u64,
     /// A command was proposed since Raft was last polled.
@@ -47,6 +51,7 @@ impl Consensus {
             pending_write_since: None,
             last_fully_written_time: now,
             lead_transfer_timer: RetryTimer::default(),
+            last_planned_epoch: None,
             compacted_index: 0,
             has_new_proposal: false,
             unchecked_pack_requests: Vec::new(),
@@ -73,4 +78,20 @@ impl Consensus {
     pub fn take_pack_requests(&mut self) -> Vec<Command> {
         std::mem::take(&mut self.unchecked_pack_requests)
     }
+}
+
+/// The replicated state has the reason of an election only until a master is elected.
+pub fn note_reason_of_election(cx: &mut Context) {
+    use packmaster_proto::control::Reason::{
+        GenerationSwitch, HandOver, Members, Promote, Recover,
+    };
+    if let Some(election) = cx.control.pending_election()
+        && matches!(election.reason, Promote | GenerationSwitch | HandOver | Recover | Members)
+    {
+        cx.raft.last_planned_epoch = Some(election.epoch);
+    }
+}
+
+pub fn is_epoch_planned(epoch: Epoch, cx: &Context) -> bool {
+    cx.raft.last_planned_epoch == Some(epoch)
 }

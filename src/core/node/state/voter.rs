@@ -8,8 +8,10 @@ mod fence;
 mod legacy_quarantine;
 mod new_disk;
 mod outdated;
+mod participation;
 mod rejoin;
 mod rollback_check;
+mod sole_voter_copy;
 mod standing;
 
 use std::collections::BTreeMap;
@@ -18,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::{
     barrier::*, confirm::*, disks::*, electorate::*, fence::*, legacy_quarantine::*, new_disk::*,
-    outdated::*, rejoin::*, rollback_check::*, standing::*,
+    outdated::*, participation::*, rejoin::*, rollback_check::*, sole_voter_copy::*, standing::*,
 };
 use crate::delays::RetryTimer;
 use crate::node::state::{Context, DiskTaskPurpose, Event};

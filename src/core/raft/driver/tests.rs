@@ -725,3 +725,21 @@ fn storm(seed: u64) {
 fn random_runs_with_faults_agree() {
     (1..=60).for_each(|seed| storm(seed * 7919));
 }
+
+#[test]
+fn the_only_voter_campaigns_when_its_entries_are_stored() {
+    let mut cluster = Cluster::new(2);
+    cluster.elect(1);
+    cluster.driver(1).propose(b"last".to_vec()).unwrap();
+    cluster.poll(NodeId(1));
+    while cluster.deliver() {}
+    cluster.poll(NodeId(2));
+    assert!(cluster.node(2).writing.is_some());
+    cluster.cut_off.insert(NodeId(1));
+    cluster.driver(2).set_members(&[NodeId(2)], &[NodeId(1)], NodeId(2));
+    cluster.driver(2).campaign();
+    assert!(!cluster.driver(2).is_leader());
+    cluster.settle();
+    cluster.driver(2).campaign();
+    assert!(cluster.driver(2).is_leader());
+}

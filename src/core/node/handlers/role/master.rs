@@ -23,11 +23,10 @@ use crate::control::State;
 use crate::durus::{FileOidBounds, OidPool};
 use crate::node::handlers::role::Role;
 use crate::node::handlers::role::open::OpenMaster;
-use crate::node::state::{Context, Event, HandlerResult, consensus, local_file};
+use crate::node::state::{Act, Context, Event, HandlerResult, consensus, local_file, voter};
 use crate::replication::transfer::TransferredBytesCounter;
 use crate::replication::wire::Position;
-use crate::shelf::TransactionKind;
-use crate::types::{CommitId, Epoch, NodeId, Oid};
+use crate::types::{Epoch, NodeId, Oid};
 
 #[derive(Serialize, Deserialize)]
 pub struct Master {
@@ -69,7 +68,7 @@ impl Elected {
     /// reported position.
     fn check_ready_to_start_epoch(&self, is_fetching: bool, cx: &mut Context) -> bool {
         let is_file_ready = local_file::has_elected_file(cx) && !cx.file.is_cutting();
-        if !is_file_ready || cx.voter.quarantine().is_some() {
+        if !is_file_ready || !voter::may(Act::Serve, cx) {
             return false;
         }
         if cx.file.tip().order() < self.floor.tip.order() && !mutant!(FloorNotFetched) {
@@ -91,7 +90,7 @@ impl Elected {
         let mut replicator = Replicator::new(epoch, voters, start);
         replicator.match_followers_to_members(cx);
         slog::info!(cx.log, "elected: opening the epoch"; "epoch" => epoch.0, "seq" => start.0);
-        replicator.append_own(TransactionKind::EpochStart, CommitId::NONE, &[], None, cx);
+        replicator.append_own(None, None, cx);
         Starting { replicator, oid_blocks: mem::take(&mut self.oid_blocks) }
     }
 }

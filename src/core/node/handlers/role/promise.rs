@@ -5,8 +5,8 @@ use packmaster_proto::control::{Barrier, FenceReport, FenceRequest};
 
 use crate::node::handlers::role::Role;
 use crate::node::state::{
-    Context, DiskTaskPurpose, Event, HandlerResult, PromiseRecoveryStage, VotingEligibilityChange,
-    local_file, voter,
+    Act, Context, DiskTaskPurpose, Event, HandlerResult, PromiseRecoveryStage,
+    VotingEligibilityChange, local_file, voter,
 };
 use crate::replication::wire;
 use crate::storage::loss::LossBound;
@@ -49,7 +49,7 @@ impl Role {
         let is_settled = is_file_durable
             && !cx.file.is_next_file_catching_up()
             && !local_file::has_fresh_damage(cx);
-        if cx.voter.is_unproved() || voter::is_accused(cx) || !is_promise_durable || !is_settled {
+        if !voter::may(Act::Report, cx) || !is_promise_durable || !is_settled {
             return; // the leader asks again soon
         }
         if let Some(why) = voter::replaced_data_file_error(cx) {
@@ -109,7 +109,7 @@ impl Role {
         request: FenceRequest,
         cx: &mut Context,
     ) -> HandlerResult {
-        if cx.voter.is_unproved() || voter::is_accused(cx) {
+        if !voter::may(Act::Report, cx) {
             return Ok(()); // the leader asks again soon
         }
         let epoch = Epoch(request.epoch);

@@ -20,7 +20,8 @@ use self::messages::{
 };
 use crate::node::handlers::role::Role;
 use crate::node::state::{
-    Context, DiskTaskPurpose, Event, HandlerResult, consensus, local_file, peers, refuse, voter,
+    Act, Context, DiskTaskPurpose, Event, HandlerResult, consensus, local_file, peers, refuse,
+    voter,
 };
 use crate::plausible::{SEQ_AHEAD_MAX, not_far_ahead};
 use crate::replication::wire;
@@ -306,7 +307,7 @@ impl Slave {
         let is_promised = (self.epoch == cx.voter.promised() && is_durable)
             || mutant!(PromiseNotRechecked)
             || mutant!(AppendBelowPromise);
-        if !is_promised || !self.has_matched_append || voter::is_accused(cx) {
+        if !is_promised || !self.has_matched_append || !voter::may(Act::Acknowledge, cx) {
             return; // the master asks again soon
         }
         let is_recovered = self.check_recovery(cx);
@@ -333,10 +334,7 @@ impl Slave {
 }
 
 fn may_accept_appends(cx: &Context) -> bool {
-    (cx.voter.quarantine().is_none() || mutant!(SuspectTakes))
-        && (!cx.file.is_cutting() || mutant!(AppendWhileCutting))
-        && (!cx.voter.is_unproved() || mutant!(UnprovedTakes))
-        && !voter::is_accused(cx)
+    voter::may(Act::TakeAppend, cx) && (!cx.file.is_cutting() || mutant!(AppendWhileCutting))
 }
 
 /// Checks that this node's file can be continued where the append begins. An equal chain at that position shows that

@@ -15,8 +15,8 @@ use crate::failover::controller::ControllerView;
 use crate::failover::speed::Steps;
 use crate::milestones::{self, DecisionMilestone, Milestone};
 use crate::node::state::{
-    AMNESIA_REMEDY, Action, Context, HandlerResult, VotingEligibilityChange, consensus, refuse,
-    speed, voter,
+    AMNESIA_REMEDY, Act, Action, Context, HandlerResult, VotingEligibilityChange, consensus,
+    refuse, speed, voter,
 };
 use crate::plausible::{ImplausibleNumber, PeerClaimKind};
 use crate::raft::{Driver, DriverError, HEARTBEAT_MESSAGE_TYPE, RaftOutput, SYNCS_PER_RECORD};
@@ -31,12 +31,8 @@ pub fn on_raft_message(from: NodeId, message: RaftMessage, cx: &mut Context) -> 
     if message.from != from.0 {
         return refuse(format!("a Raft message of node {}, sent by node {from}", message.from));
     }
-    if cx.voter.is_awaiting_raft_log() {
-        return Ok(());
-    }
-    let silent = voter::must_stay_silent(cx);
-    let votes = Driver::is_about_votes(&message) && !mutant!(UnprovedVotes);
-    if cx.voter.quarantine().is_some() || (silent && votes) {
+    let is_about_votes = Driver::is_about_votes(&message) && !mutant!(UnprovedVotes);
+    if !voter::may(if is_about_votes { Act::Vote } else { Act::FollowRaftLog }, cx) {
         return Ok(());
     }
     let position = check_snapshot_position(&message);
@@ -376,7 +372,7 @@ pub fn announce_own_member_data(cx: &mut Context) {
     if is_known && is_announced {
         return log_overridden_configuration(cx);
     }
-    if cx.voter.quarantine().is_some() || cx.voter.is_unproved() {
+    if !voter::may(Act::FollowRaftLog, cx) || !voter::may(Act::FollowEpoch, cx) {
         return;
     }
     if known.disk_uuid.is_some() && !is_known {

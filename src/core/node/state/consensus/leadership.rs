@@ -6,7 +6,7 @@ use super::backoff::CampaignBackoff;
 use crate::delays::{CAMPAIGN_STEP_MS, RetryTimer, YIELD_AGAIN_MS};
 use crate::failover::health::PeerLiveness;
 use crate::failover::speed::Steps;
-use crate::node::state::{Context, local_file, peers, speed, voter};
+use crate::node::state::{Act, Context, local_file, peers, speed, voter};
 use crate::raft::asks_for_vote;
 use crate::replication::quorum::majority;
 use crate::types::NodeId;
@@ -25,7 +25,7 @@ pub fn poll_raft_clock(cx: &mut Context) {
         peers::detect_overdue_peers((waited_us - dozed_us) / 1000, cx);
         peers::check_links_for_stalls(cx);
         // Without ticks this node never campaigns.
-        if !voter::must_stay_silent(cx) && cx.now.mono_us >= waits_until_us {
+        if voter::may(Act::Vote, cx) && cx.now.mono_us >= waits_until_us {
             (0..ticks).for_each(|_| tick(cx));
         }
         cx.raft.tick_due_us = cx.now.mono_us + tick_us - dozed_us % tick_us;
@@ -47,7 +47,7 @@ fn tick(cx: &mut Context) {
 /// When this node campaigns next, in microseconds of the monotonic clock. None while it must not.
 pub fn next_campaign_us(cx: &Context) -> Option<u64> {
     let due_us = cx.raft.campaign_due_us?;
-    (!voter::must_stay_silent(cx)).then_some(due_us)
+    voter::may(Act::Vote, cx).then_some(due_us)
 }
 
 /// Forgets a dead leader when a vote request arrives. A follower that has a leader ignores vote requests, and otherwise

@@ -1,6 +1,6 @@
 //! Decides whether this node confirms an epoch for a sync (`role::confirm`).
 
-use super::is_accused;
+use super::{Act, may};
 use crate::durus::RequestToMaster;
 use crate::node::state::Context;
 use crate::replication::requests::RequestEnvelope;
@@ -8,13 +8,10 @@ use crate::types::{Epoch, NodeId};
 
 /// Whether this node is certain that it has promised `epoch`, and no newer one.
 pub fn may_confirm_epoch(epoch: Epoch, cx: &Context) -> bool {
-    // A node that may have forgotten a newer promise must not confirm an older mastership.
-    let proved = !cx.voter.is_unproved() || mutant!(UnprovedConfirms);
-    let sound = cx.voter.quarantine().is_none() || mutant!(SuspectConfirms);
     // A late request of an earlier epoch must not be answered for this one. The master may be the same process,
     // whose rounds begin again with each epoch.
     let of_this_epoch = epoch == cx.voter.promised() || mutant!(ConfirmOfNewerEpoch);
-    of_this_epoch && sound && proved && !is_accused(cx)
+    of_this_epoch && may(Act::Confirm, cx)
 }
 
 /// Sends a request to the master. A sync carries this node's confirmation if it can give one, and never a proxy's.

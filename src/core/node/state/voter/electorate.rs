@@ -79,8 +79,10 @@ pub(super) fn newest_raft_voters(cx: &Context) -> Vec<NodeId> {
 /// candidate has the longest log is not known. So the voters of each must suffice.
 pub(super) fn can_others_elect_leader(cx: &Context) -> bool {
     // A node that does not campaign cannot be relied on: if its log is the longest, it votes for nobody.
-    let may_campaign =
-        |peer: &LivePeer<'_>| peer.beat.takes_part && peer.raft_voters(cx).contains(&peer.id);
+    let may_campaign = |peer: &LivePeer<'_>| {
+        peer.beat.takes_part
+            && (peer.raft_voters(cx).contains(&peer.id) || mutant!(LearnersVotersCount))
+    };
     let active = Vec::from_iter(live_peers(cx).filter(may_campaign));
     let can_elect = |voters: Vec<NodeId>| {
         let voting = || active.iter().filter(|peer| voters.contains(&peer.id));
@@ -93,7 +95,8 @@ pub(super) fn can_others_elect_leader(cx: &Context) -> bool {
     if mutant!(OldVotersElect) {
         return can_elect(cx.control.raft_voters());
     }
-    !active.is_empty() && active.iter().all(|peer| can_elect(peer.raft_voters(cx)))
+    let sufficient = active.iter().filter(|peer| can_elect(peer.raft_voters(cx))).count();
+    sufficient > 0 && (sufficient == active.len() || mutant!(AnyPeersVotersElect))
 }
 
 /// Whether another node leads Raft, and has a majority without this one.

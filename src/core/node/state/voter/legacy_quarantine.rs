@@ -23,7 +23,7 @@ use crate::types::NodeId;
 
 /// Ends the quarantine if its marker file is unconfirmed and the other voters disprove it.
 pub fn end_quarantine_if_disproved(cx: &mut Context) {
-    if cx.voter.is_rollback_confirmed() || cx.voter.is_unproved() || voter::is_accused(cx) {
+    if cx.voter.is_rollback_confirmed() || !voter::may(voter::Act::Report, cx) {
         return;
     }
     let me = cx.setup.id;

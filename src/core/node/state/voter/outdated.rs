@@ -30,9 +30,9 @@ pub fn mark_outdated_disk_for_rejoin(cx: &mut Context) {
     if !cx.voter.has_rollback_marker() || cx.tasks.has_purpose(is_marker) {
         return;
     }
-    // A copy that knows no other member may have acknowledged commits alone. An administrator decides about it.
-    let knows_others = cx.control.members().count() > 1;
-    let can_rejoin = knows_others && others_have_a_leader(cx) && !mutant!(AmnesiacTakesPart);
+    // An administrator decides about a copy that may have acknowledged commits alone.
+    let has_needed_others = cx.control.members().count() > 1 && !voter::is_sole_voter_copy(cx);
+    let can_rejoin = has_needed_others && others_have_a_leader(cx) && !mutant!(AmnesiacTakesPart);
     if can_rejoin || matches!(cx.voter.disk_trust, OwnDiskTrust::Superseded(_)) {
         cx.queue_task(DiskTaskPurpose::Outdated, DiskTask::Create { name: REJOINING.into() });
     } else {
@@ -40,7 +40,7 @@ pub fn mark_outdated_disk_for_rejoin(cx: &mut Context) {
     }
 }
 
-/// Restarts the node, now that the marker file `REJOINING` is on the disk.
+/// Restarts the node, now that the marker file `REJOINING` or `FORKED` is on the disk.
 pub fn restart_to_rejoin(cx: &mut Context) {
     let why = if matches!(cx.voter.disk_trust, OwnDiskTrust::Superseded(_)) {
         "its cluster was replaced by a new one"

@@ -44,7 +44,9 @@ pub fn help_rejoining_members(cx: &mut Context) {
     }
     let rejoining = |node| {
         let beat = peers::live_heartbeat(node, cx)?;
-        beat.rejoins.then_some((node, BootId(beat.boot)))
+        let is_readmitted_copy = beat.report().sole_voter_copy.is_some()
+            && cx.voter.rejoined_boot_by_member.get(&node) == Some(&BootId(beat.boot));
+        (beat.rejoins || is_readmitted_copy).then_some((node, BootId(beat.boot)))
     };
     let waiting: Vec<_> = cx.control.members().filter_map(|member| rejoining(member.id)).collect();
     for (node, boot) in waiting {
@@ -69,6 +71,10 @@ pub fn on_rejoin_snapshot(from: NodeId, rejoined: Rejoined, cx: &mut Context) ->
     let snapshot = rejoined.snapshot.ok_or("a state without a snapshot")?;
     if snapshot.from != from.0 || snapshot.snapshot.is_none() {
         return refuse(format!("node {from} sent no state of its own"));
+    }
+    if rejoined.boot == cx.setup.boot.0 && voter::is_sole_voter_copy(cx) {
+        super::sole_voter_copy::mark_copy_as_forked(cx);
+        return Ok(());
     }
     // A late snapshot was made for an earlier loss, and may be missing what was acknowledged since.
     let is_late = !cx.voter.is_awaiting_raft_log() || rejoined.boot != cx.setup.boot.0;

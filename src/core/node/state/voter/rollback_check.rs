@@ -74,33 +74,18 @@ enum Verdict {
 }
 
 impl Voter {
-    /// Whether this node takes no part yet: the rollback check is running, or it has lost its promise or its Raft log.
-    pub fn is_unproved(&self) -> bool {
-        self.is_rollback_check_running()
-            || self.promise_recovery.is_some()
-            || self.is_awaiting_raft_log()
-    }
-
-    fn is_rollback_check_running(&self) -> bool {
+    pub(super) fn is_rollback_check_running(&self) -> bool {
         self.rollback_check.is_some() && !mutant!(AmnesiacTakesPart)
     }
 }
 
 /// Whether another node claims that this node has forgotten something, and the claim is not settled.
-pub fn is_accused(cx: &Context) -> bool {
+pub(super) fn is_accused(cx: &Context) -> bool {
     use PeerClaimKind::{DiskForgotten, RaftLogForgotten, Unsettled};
     let is_claimed = |claim| cx.peers.unproved_claims().is_claimed_by_any_peer(claim, cx.now);
     [DiskForgotten, Unsettled, RaftLogForgotten].into_iter().any(is_claimed)
         && !mutant!(AmnesiacTakesPart)
         && !mutant!(AccusedTakesPart)
-}
-
-/// Whether this node must not send anything that counts: no vote, report, acknowledgement or confirmation.
-pub fn must_stay_silent(cx: &Context) -> bool {
-    cx.voter.quarantine().is_some()
-        || cx.voter.is_awaiting_raft_log()
-        || cx.voter.is_rollback_check_running()
-        || is_accused(cx)
 }
 
 /// Whether a peer has heard that this node's file went beyond `durable` in the history of `epoch`.

@@ -70,7 +70,8 @@ pub(super) fn refuse_append(to: NodeId, append: &Append, cx: &mut Context) {
     cx.send(to, Kind::AppendReply(pb::AppendReply { number: append.append_number, ..reply }));
 }
 
-/// An answer that acknowledges nothing. The master looks for the common point among `points`.
+/// The fields that all answers to the master share. The answer acknowledges nothing unless the caller sets `matched`.
+/// Without a match, the master looks for the common point among `points`.
 pub(super) fn unmatched_append_reply(
     boot: BootId,
     points: &[Tip],

@@ -113,7 +113,10 @@ fn a_new_node_beside_a_used_one_waits_however_many_are_new() {
         let mut out = Vec::new();
         core.step(now, Input::Tick, &mut out);
         carry_out(&mut core, now, out);
-        assert!(core.cx.voter.has_new_disk() && voter::must_stay_silent(&core.cx), "after {ms} ms");
+        assert!(
+            core.cx.voter.has_new_disk() && !voter::may(voter::Act::Vote, &core.cx),
+            "after {ms} ms"
+        );
     }
     assert!(!votes(&mut core));
     assert!(node(&disk, true).cx.voter.has_new_disk());

@@ -107,12 +107,12 @@ fn after_a_start_a_node_waits_for_the_raft_log_while_the_others_can_elect_a_lead
     for ms in (0..20_000).step_by(100) {
         says(&mut core, ms, 2, 0);
         says(&mut core, ms + 1, 3, 0);
-        assert!(core.cx.voter.is_unproved(), "after {ms} ms");
+        assert!(!voter::may(voter::Act::FollowEpoch, &core.cx), "after {ms} ms");
     }
     // The others do not hear each other any more, so they need this node's vote.
     says(&mut core, 20_000, 2, 9_000);
     says(&mut core, 20_001, 3, 9_000);
-    assert!(!core.cx.voter.is_unproved());
+    assert!(voter::may(voter::Act::FollowEpoch, &core.cx));
 }
 
 #[test]
@@ -124,7 +124,10 @@ fn a_node_whose_disk_lacks_what_others_remember_is_quarantined() {
         let mut out = says(&mut core, at(1), 2, beat(epoch, seq));
         assert!(core.cx.voter.quarantine().is_none(), "one message proves nothing");
         out.extend(says(&mut core, at(2), 3, beat(3, 0)));
-        assert!(core.cx.voter.is_unproved(), "and another peer's message clears nothing");
+        assert!(
+            !voter::may(voter::Act::FollowEpoch, &core.cx),
+            "and another peer's message clears nothing"
+        );
         out.extend(says(&mut core, at(101), 2, beat(epoch, seq)));
         out.extend(says(&mut core, at(202), 2, beat(epoch, seq)));
         assert!(
@@ -154,7 +157,7 @@ fn transactions_fetched_after_the_start_do_not_refute_a_claim() {
     shelf::testing::append(core.cx.file.shelf_mut(), epoch_start, &[]);
     assert_eq!(core.cx.file.tip().seq, Seq(1), "it was fetched");
     says(&mut core, at(101), 2, beat(3, 1));
-    assert!(core.cx.voter.is_unproved());
+    assert!(!voter::may(voter::Act::FollowEpoch, &core.cx));
     says(&mut core, at(202), 2, beat(3, 1));
     assert!(
         core.cx.voter.quarantine_reason().contains("had seq 1 of epoch 3"),
@@ -179,7 +182,7 @@ fn an_accused_node_neither_confirms_nor_promises_until_the_claim_is_settled() {
     };
     says(&mut core, at(1), 2, beat(3, 0));
     says(&mut core, at(2), 3, beat(3, 0));
-    assert!(!core.cx.voter.is_unproved() && confirms(&mut core, 3));
+    assert!(voter::may(voter::Act::FollowEpoch, &core.cx) && confirms(&mut core, 3));
     // The claims are: it promised epoch 4; it promised an epoch that Raft does not know yet; it had seq 7.
     for (epoch, seq) in [(4, 0), (5, 0), (3, 7)] {
         says(&mut core, at(4), 2, beat(epoch, seq));
