@@ -56,6 +56,7 @@ use crate::node::handlers::role::Role;
 use crate::node::handlers::{admin, copies, heartbeats};
 use crate::node::handlers::{file_check, generations, indexer, reconstruct, repair, scrub};
 use crate::node::router::Core;
+use crate::node::state::loss_signs::LossSigns;
 use crate::node::state::{
     Consensus, Context, LocalFile, Peers, Setup, UnreportedCutTails, Voter, read_earlier_losses,
 };
@@ -74,6 +75,7 @@ const REREAD_BYTES_MAX: u64 = 256 << 20;
 
 mod by_index;
 mod data_file;
+mod forked;
 mod links;
 mod put_back;
 mod standing;
@@ -162,6 +164,7 @@ pub fn start_with(
     // This must be read before anything is written.
     let ended = synced::read(&*disk)?.filter(|note| note.clean);
     synced::clear_clean_exit(&*disk)?;
+    let verified = if forked::set_aside_if_marked(&*disk, now, &log)? { None } else { verified };
     let (raft_log, mut votes) = votes::open_raft_log(&setup, &log)?;
     let promised = votes::read_promise(&*disk, &mut votes.missing_files)?;
     remove_unfinished_bases(&*disk)?;
@@ -264,6 +267,7 @@ fn assemble_core(
     if setup.disk.exists(reserve::FILE_NAME)? {
         file.enable_space_checks();
     }
+    let loss_signs = LossSigns::read(&*setup.disk)?;
     Ok(Core {
         last_step_cost: StepCostCounters::default(),
         role: Role::None,
@@ -292,6 +296,8 @@ fn assemble_core(
             file,
             acknowledged_position: Default::default(),
             unreported_cut_tails,
+            loss_signs,
+            memory: Default::default(),
             damage: Default::default(),
             members: Default::default(),
             tasks: Default::default(),

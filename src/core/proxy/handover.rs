@@ -22,8 +22,8 @@ use crate::durus::{
 use crate::node::{Action, Input};
 use crate::types::{BootId, Chain, CommitId, ConnId, Epoch, Generation, Now, Oid, Seq};
 
-/// The format version of what [`Proxy::save`] returns: `SavedProxy`, `SavedProxyExtension`, `SavedReferences` and
-/// `SavedThreads` in the encoding of postcard 1. A handover needs the same format version in both processes.
+/// The format version of what [`Proxy::save`] returns: `SavedProxy`, `SavedProxyExtension`, `SavedReferences`,
+/// `SavedThreads` and `KnownVoters` in the encoding of postcard 1. A handover needs the same format in both processes.
 pub const SAVED_FORMAT: u32 = 1;
 /// The wait for answers ends early if clients send more than this many bytes meanwhile.
 const HELD_INPUT_BYTES_MAX: usize = 256 << 20;
@@ -136,7 +136,10 @@ impl Proxy {
             sessions: own.sessions.save(),
             unread_client_input,
         };
-        let bytes = postcard::to_extend(&(&saved, extension, references, threads), Vec::new());
+        let bytes = postcard::to_extend(
+            &(&saved, extension, references, threads, self.nodes.known_voters()),
+            Vec::new(),
+        );
         Ok((bytes.expect("writing to memory"), saved.unread_client_input.into_keys().collect()))
     }
 
@@ -171,8 +174,10 @@ impl Proxy {
             postcard::take_from_bytes(saved).map_err(|_| HandoverError::Invalid)?;
         let (extension, rest): (SavedProxyExtension, _) = take_optional(rest)?;
         let (references, rest): (SavedReferences, _) = take_optional(rest)?;
-        let (threads, _): (SavedThreads, _) = take_optional(rest)?;
+        let (threads, rest): (SavedThreads, _) = take_optional(rest)?;
+        let (voters, _) = take_optional(rest)?;
         let mut proxy = Proxy::new(Setup { id: saved.id, ..setup });
+        proxy.nodes.set_known_voters(voters);
         proxy.incarnation = saved.incarnation;
         proxy.inherited_client_input = saved.unread_client_input;
         if !saved.cluster_id.is_empty() {

@@ -10,13 +10,16 @@
 //! prefers one that can read the snapshot.
 
 mod members;
+mod voters;
 mod watch;
 
 use bytes::Bytes;
+use packmaster_proto::control::MemoryLimit;
 use packmaster_proto::proxy::{Member, NodeState, Pong};
 
+pub use self::voters::KnownVoters;
 use self::watch::FollowedNodeWatchdog;
-use super::status::{OTHER_CLUSTER_STATE, READY_STATE};
+use super::status::{FORMER_VOTERS_STATE, OTHER_CLUSTER_STATE, READY_STATE};
 use super::{NO_MAJORITY, NodeStatus};
 use crate::delays::{
     LINK_SILENT_MS, NODE_AVOIDED_MS, NODE_BETTER_MS, NODE_SILENT_MS, NODE_STUCK_MS, NODE_UNFIT_MS,
@@ -29,6 +32,9 @@ use crate::types::{Epoch, LinkId, Now, Seq};
 const NEAR_US: u64 = 500;
 /// A node gets more time while it has to move commits: a millisecond for this many bytes.
 const COMMIT_BYTES_PER_EXTRA_MS: u64 = 20 << 10;
+/// With so many bytes of pending commits, a preference moves no proxy. They would be sent again, and wait for room
+/// again.
+const COMMIT_BYTES_THAT_STAY: u64 = 1 << 20;
 /// The time limits double with each change of the node that does not help, at most this many times.
 const STUCK_TIMEOUT_DOUBLINGS_MAX: u32 = 6;
 const SILENT_TIMEOUT_DOUBLINGS_MAX: u32 = 2;
@@ -54,12 +60,19 @@ pub struct NodeSelector {
     /// Since when only nodes of another cluster are reached.
     stray_since: Option<Now>,
     have_learned_nodes_changed: bool,
+    known_voters: Option<KnownVoters>,
+    have_known_voters_changed: bool,
+    /// Since when a majority of the known voters has a master with former voters.
+    rolled_back_since: Option<Now>,
     /// The newest epoch that a node has reported.
     newest_epoch: Epoch,
     /// Since when the followed node has the master of an older epoch.
     older_epoch_since: Option<Now>,
     /// Since when another node is better, and for how many milliseconds that must last.
     pending_switch_timer: Option<(Now, u64)>,
+    has_long_commits: bool,
+    /// `pending_switch_timer` is for a mere preference, which waits for the long commits.
+    is_switch_deferred: bool,
     last_commit_time: Option<Now>,
     /// The oldest snapshot of a session, and for how many milliseconds a snapshot can be read.
     snapshots: Option<(Seq, u64)>,
@@ -100,6 +113,8 @@ enum NodeSuitability {
     NoMaster,
     NotServing,
     Silent,
+    /// From here on, a node is never followed, and what it reports does not count.
+    FormerVoters,
     OtherCluster,
     NotConnected,
 }
@@ -113,6 +128,7 @@ impl NodeSuitability {
             NodeSuitability::NoMaster => "has no master",
             NodeSuitability::NotServing => "does not serve",
             NodeSuitability::Silent => "silent",
+            NodeSuitability::FormerVoters => FORMER_VOTERS_STATE,
             NodeSuitability::OtherCluster => OTHER_CLUSTER_STATE,
             NodeSuitability::NotConnected => "not connected",
         }
@@ -398,6 +414,11 @@ impl NodeSelector {
         suitability.is_some_and(|suitability| suitability < NodeSuitability::NoMaster)
     }
 
+    /// The lowest memory limit of the data voters, as the followed node knows it.
+    pub fn cluster_memory_limit(&self) -> Option<&MemoryLimit> {
+        self.followed_node()?.last_pong.memory.as_ref()
+    }
+
     /// Whether the followed node says that its master hears no majority of the voters.
     pub fn master_lacks_majority(&self) -> bool {
         self.followed_node().is_some_and(|node| node.last_pong.lacks_majority)
@@ -416,6 +437,7 @@ impl NodeSelector {
         let unheard_ms = now.since_ms(link.last_heard_time).max(node.last_pong.unheard_ms);
         match node.state() {
             _ if is_other_cluster => NodeSuitability::OtherCluster,
+            _ if self.has_former_voters(node) => NodeSuitability::FormerVoters,
             _ if unheard_ms >= silent_ms => NodeSuitability::Silent,
             _ if self.watchdog.is_overdue(link.id) => NodeSuitability::Silent,
             state if !state.serves => NodeSuitability::NotServing,
@@ -432,10 +454,11 @@ impl NodeSelector {
 
     /// Avoids the followed node if it gets nothing done although it seems to work.
     pub fn avoid_followed_if_stuck(&mut self, pending: &OutstandingProxyRequests, now: Now) {
+        self.has_long_commits = pending.pending_commit_bytes >= COMMIT_BYTES_THAT_STAY;
         let working = self.better_than(NodeSuitability::NoMaster, now);
         let newest = Seq(working.map(|node| node.last_pong.seq).max().unwrap_or(0));
         // A silent node counts too: its link may hang, but the transactions that it has announced still exist.
-        let ours = self.better_than(NodeSuitability::OtherCluster, now);
+        let ours = self.better_than(NodeSuitability::FormerVoters, now);
         let current = ours.filter(|node| node.state().epoch == self.newest_epoch.0);
         let announced = current.map(|node| node.last_pong.seq).max();
         let commit_ms = self.followed_node().map_or(0, |node| node.last_pong.commit_ms);
@@ -475,13 +498,16 @@ impl NodeSelector {
     /// When `choose_node_to_follow` will change the node unless something happens, in microseconds of the monotonic
     /// clock.
     pub fn switch_due_us(&self) -> Option<u64> {
-        self.pending_switch_timer.map(|(since, ms)| since.mono_us + ms * 1000)
+        self.pending_switch_timer
+            .filter(|_| !self.is_switch_deferred)
+            .map(|(since, ms)| since.mono_us + ms * 1000)
     }
 
     /// Chooses the node to follow. Returns the node only if the proxy must follow another link from now on.
     pub fn choose_node_to_follow(&mut self, now: Now) -> Option<ChosenNode> {
         self.choose_cluster(now);
-        let ours = self.better_than(NodeSuitability::OtherCluster, now);
+        self.update_known_voters(now);
+        let ours = self.better_than(NodeSuitability::FormerVoters, now);
         self.newest_epoch =
             ours.map(|node| Epoch(node.state().epoch)).fold(self.newest_epoch, Epoch::max);
         let fit = self.better_than(NodeSuitability::Drained, now);
@@ -516,7 +542,7 @@ impl NodeSelector {
         });
         let snapshot_ms = self.lacks_snapshot_for_ms(best);
         let wait_ms = match present {
-            _ if wanted.0 >= NodeSuitability::OtherCluster => {
+            _ if wanted.0 >= NodeSuitability::FormerVoters => {
                 self.followed_index = None;
                 None
             }
@@ -532,7 +558,9 @@ impl NodeSelector {
         self.pending_switch_timer = wait_ms.map(|ms| {
             self.pending_switch_timer.filter(|(_, before)| *before == ms).unwrap_or((now, ms))
         });
-        self.pending_switch_timer.take_if(|(since, ms)| now.since_ms(*since) >= *ms)?;
+        self.is_switch_deferred = may_stay && self.has_long_commits;
+        self.pending_switch_timer
+            .take_if(|(since, ms)| now.since_ms(*since) >= *ms && !self.is_switch_deferred)?;
         Some(self.switch_to_node(best, now))
     }
 

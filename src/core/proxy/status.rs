@@ -13,6 +13,8 @@ pub const NO_MAJORITY: &str = "has no majority";
 pub(super) const READY_STATE: &str = "ready";
 /// The `state` of a node that belongs to another cluster than the proxy.
 pub(super) const OTHER_CLUSTER_STATE: &str = "in another cluster";
+/// The `state` of a node with older voters than the proxy has served.
+pub(super) const FORMER_VOTERS_STATE: &str = "has outdated members";
 
 /// What a proxy knows about itself.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -59,6 +61,8 @@ pub struct StatusWithSnapshots {
     pub full: FullStatus,
     /// Conflicts in spite of `snapshot_reads`, since the process began or the cluster forgot the proxy.
     pub lost_snapshots: LostSnapshots,
+    /// The only master that the proxy reaches has older voters than the proxy has served.
+    pub refuses_rollback: bool,
 }
 
 /// How the proxy answers syncs. Syncs that arrive together are confirmed together, and count once.
@@ -150,7 +154,9 @@ impl Proxy {
         let own = &self.enrollment;
         let is_registered =
             self.nodes.epoch().is_some_and(|epoch| own.requests.is_registered(epoch));
-        if !self.nodes.is_followed_node_usable(self.now) {
+        if self.nodes.reaches_only_former_voters(self.now) {
+            Some(Cause::FormerVoters)
+        } else if !self.nodes.is_followed_node_usable(self.now) {
             Some(Cause::NoMaster)
         } else if self.nodes.master_lacks_majority() {
             Some(Cause::NoMajority)

@@ -50,6 +50,8 @@ pub const RECOVERING: &str = "recovering";
 /// The name of the file that marks a disk as rolled back to an older copy, so that its later promises and
 /// acknowledgements are lost. With `REJOINING` beside it, the next process begins with an empty Raft log.
 pub const AMNESIAC: &str = "amnesiac";
+/// The name of the file that tells the next process to keep all data files as orphans, and to rejoin without them.
+pub const FORKED: &str = "forked";
 
 /// The name of the file that confirms `AMNESIAC`. Version 0.2.0 did not write it, and could mistake a replacement
 /// disk for a rolled-back one.

@@ -12,8 +12,9 @@ use crate::enrolment::address::{LOOPBACK, PROXY_PORTS, first_free_port, format_h
 use crate::enrolment::home::EnrolmentDirectory;
 use crate::enrolment::redeem::{has_redeemed, redeem};
 use crate::enrolment::token::role_name;
-use crate::enrolment::{EnrolmentError, refuse};
+use crate::enrolment::{EnrolmentError, copy, refuse};
 use crate::outln;
+use crate::root;
 
 /// Sets the proxy up and executes it with the further arguments `more`. Returns only after a failure.
 pub fn join(
@@ -31,12 +32,18 @@ pub fn join(
     }
     let usual = PathBuf::from(format!("{}-{}.proxy", token.cluster, token.name));
     let home = EnrolmentDirectory::new(data.unwrap_or(&usual))?;
+    check_may_start(&home)?;
     set_up(&home, Some(token), listen, None)?;
     outln!(
         "The same command starts this proxy again. To run it under systemd: packmaster service {}",
         quoted(&home.path().to_string_lossy())
     );
     Err(home.exec("proxy", more))
+}
+
+pub(super) fn check_may_start(home: &EnrolmentDirectory) -> Result<(), EnrolmentError> {
+    root::refuse_in_directory_of_user(home.path()).or_else(|why| refuse(why.to_string()))?;
+    copy::refuse_copied_proxy(home)
 }
 
 /// Gets the certificate if the token is new, writes the configuration, and prints where clients connect.

@@ -1,7 +1,8 @@
 //! The nodes that a proxy has learned from its cluster: it keeps links to them, and remembers them in a file for its
 //! next start.
 //!
-//! The file is used only with the list of nodes that it was written with. An edited list may mean another cluster.
+//! The addresses are used only with the list of nodes that they were written with, since an edited list may mean
+//! another cluster. The voters name their cluster, so they are used with any list.
 
 use std::collections::HashMap;
 use std::fs::{self, File};
@@ -11,6 +12,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use packmaster_core::proxy::KnownVoters;
 use rustix::fs::OFlags;
 use serde::{Deserialize, Serialize};
 use slog::{Logger, warn};
@@ -31,6 +33,8 @@ pub struct LearnedMembers {
     pub origin: Bytes,
     /// The peer addresses that are missing from the configured list.
     pub addresses: Vec<String>,
+    #[serde(default)]
+    pub voters: Option<KnownVoters>,
 }
 
 /// The content of the file, as JSON.
@@ -40,8 +44,7 @@ struct MembersJson {
     learned: LearnedMembers,
 }
 
-/// The file in which a proxy remembers learned members. Its contents are used only if they were stored for the same
-/// configured nodes, `configured`.
+/// The file in which a proxy remembers learned members.
 #[derive(Clone)]
 pub struct MembersFile {
     path: PathBuf,
@@ -91,10 +94,13 @@ impl MembersFile {
         Some(MembersFile { path, configured_nodes })
     }
 
-    /// What an earlier process with the same list has learned.
+    /// What an earlier process has learned.
     pub fn read(&self, log: &Logger) -> Option<LearnedMembers> {
         match self.read_and_parse() {
-            Ok(stored) => (stored.listed == self.configured_nodes).then_some(stored.learned),
+            Ok(stored) if stored.listed == self.configured_nodes => Some(stored.learned),
+            Ok(stored) => {
+                Some(LearnedMembers { voters: stored.learned.voters, ..LearnedMembers::default() })
+            }
             Err(error) if error.kind() == ErrorKind::NotFound => None,
             Err(error) => {
                 warn!(log, "cannot read the remembered members: using only the list of nodes";
@@ -122,8 +128,8 @@ impl MembersFile {
             let file = self.clone();
             let learned = news.borrow_and_update().clone();
             if let Ok(Err(error)) = spawn_blocking(move || file.write(learned)).await {
-                warn!(log, "cannot remember the members for the next start: add them to `nodes`, or set members_file \
-                    to a path that this user can write"; "file" => %self.path.display(), "why" => %error);
+                warn!(log, "cannot remember the members for the next start: set members_file to a path that this user \
+                    can write"; "file" => %self.path.display(), "why" => %error);
             }
         }
     }
@@ -142,6 +148,7 @@ impl MembersFile {
             learned,
         })?)?;
         file.sync_all()?;
-        fs::rename(new, self.path)
+        fs::rename(new, &self.path)?;
+        File::open(self.path.with_file_name("."))?.sync_all()
     }
 }

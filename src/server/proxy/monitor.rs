@@ -17,6 +17,8 @@ use packmaster_core::admin::render::shell::printable;
 use packmaster_core::durus::LostSnapshots;
 use packmaster_core::proxy::{FullStatus, Status, StatusWithSnapshots, SyncStatus};
 use packmaster_core::types::BootId;
+use packmaster_proto::admin::admin_request::Verb;
+use packmaster_proto::admin::{AdminRequest, Promote};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
@@ -24,6 +26,8 @@ use tokio::net::unix::UCred;
 
 use super::dial::Dialer;
 use super::handover::HandoverSender;
+use crate::enrolment::findable;
+use crate::enrolment::home::EnrolmentDirectory;
 use crate::net::{ACCEPT_PAUSE, bind};
 use crate::node::admin::admin_gateway::AdminGateway;
 use crate::node::clients::connections::SharedClientState;
@@ -35,6 +39,8 @@ use crate::telemetry::metrics::{Exposition, process};
 pub const STATUS_SOCKET_PREFIX: &str = "packmaster-proxy-status.";
 /// The request for a reload. The answer is the reason of a failure, or nothing.
 pub const RELOAD_REQUEST_BYTE: u8 = b'R';
+/// The request of `proxy accept-rollback`. It has no answer.
+pub const ACCEPT_ROLLBACK_BYTE: u8 = b'A';
 const READINESS_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The readiness check at which "Not ready yet" is printed, after about five seconds.
 const PRINT_NOT_READY_AT_POLL: u64 = 25;
@@ -52,6 +58,13 @@ pub struct ProxyStatusReport {
     pub syncs: SyncStatus,
     #[serde(default)]
     pub lost_snapshots: LostSnapshots,
+    #[serde(default)]
+    pub refuses_rollback: bool,
+}
+
+/// To a proxy, a promote that accepts a loss means: follow the master that has former voters.
+pub fn is_acceptance_of_rollback(request: &AdminRequest) -> bool {
+    matches!(request.verb, Some(Verb::Promote(Promote { accept_loss: true, .. })))
 }
 
 /// Serves a proxy's status, on its Unix socket and its HTTP port.
@@ -77,8 +90,11 @@ impl ProxyStatusServer {
     /// Fails if the core does not answer.
     async fn report(&self) -> Result<ProxyStatusReport, StatusCode> {
         let reply = self.admin_gateway.ask(Default::default()).await;
-        let StatusWithSnapshots { full: FullStatus { mut status, syncs }, lost_snapshots } =
-            serde_json::from_slice(&reply.json).map_err(|_| StatusCode::SERVICE_UNAVAILABLE)?;
+        let StatusWithSnapshots {
+            full: FullStatus { mut status, syncs },
+            lost_snapshots,
+            refuses_rollback,
+        } = serde_json::from_slice(&reply.json).map_err(|_| StatusCode::SERVICE_UNAVAILABLE)?;
         for node in &mut status.nodes {
             node.error = self.dialer.lock_link_errors().get(&node.address).map(ToString::to_string);
         }
@@ -90,6 +106,7 @@ impl ProxyStatusServer {
             status,
             syncs,
             lost_snapshots,
+            refuses_rollback,
         })
     }
 
@@ -99,8 +116,15 @@ impl ProxyStatusServer {
 
     /// Opens the status socket. Root and the proxy's user get the report as one line on connecting, and may then ask
     /// for a reload. Other users get nothing.
-    pub fn listen(self: &Arc<Self>, id: BootId, handover: Arc<HandoverSender>) -> io::Result<()> {
-        let name = SocketAddr::from_abstract_name(format!("{STATUS_SOCKET_PREFIX}{:016x}", id.0))?;
+    pub fn listen(
+        self: &Arc<Self>,
+        id: BootId,
+        home: Option<EnrolmentDirectory>,
+        handover: Arc<HandoverSender>,
+    ) -> io::Result<()> {
+        let suffix = home.map(|home| findable::name_suffix(home.path())).unwrap_or_default();
+        let name =
+            SocketAddr::from_abstract_name(format!("{STATUS_SOCKET_PREFIX}{:016x}{suffix}", id.0))?;
         let listener = bind::unix(UnixListener::bind_addr(&name)?)?;
         let monitor = self.clone();
         let allowed = [0, rustix::process::geteuid().as_raw()];
@@ -119,7 +143,7 @@ impl ProxyStatusServer {
         Ok(())
     }
 
-    /// Sends the report, and reloads the proxy if the client then requests that.
+    /// Sends the report, and carries out the client's request, if one follows.
     async fn serve_status_client(
         self: Arc<Self>,
         mut stream: UnixStream,
@@ -127,7 +151,11 @@ impl ProxyStatusServer {
     ) -> io::Result<()> {
         let json = self.report_as_json().await.unwrap_or_default();
         stream.write_all(&[&json[..], b"\n"].concat()).await?;
-        if stream.read_u8().await? == RELOAD_REQUEST_BYTE {
+        let request = stream.read_u8().await?;
+        if request == ACCEPT_ROLLBACK_BYTE {
+            let verb = Some(Verb::Promote(Promote { accept_loss: true, ..Promote::default() }));
+            self.admin_gateway.ask(AdminRequest { verb, ..AdminRequest::default() }).await;
+        } else if request == RELOAD_REQUEST_BYTE {
             let why = match self.report().await {
                 Ok(report) => handover.attempt_reload(&report.status).await,
                 Err(_) => "it is too busy; try again".into(),

@@ -1,4 +1,4 @@
-//! `packmaster proxy status` and `reload`.
+//! `packmaster proxy status`, `reload` and `accept-rollback`.
 
 use std::io::{self, Read, Write};
 use std::os::unix::net::UnixStream;
@@ -9,12 +9,12 @@ use packmaster_core::admin::render::bytes;
 use packmaster_core::admin::render::shell::{printable, quoted};
 use packmaster_core::admin::render::wrap;
 use packmaster_core::admin::status::proxies::clients;
-use packmaster_core::next_step::{self, ctl};
+use packmaster_core::next_step::{self, NextStep, ctl};
 use packmaster_core::proxy::{CacheStatus, NodeStatus};
 
-use super::monitor::{ProxyStatusReport, RELOAD_REQUEST_BYTE};
+use super::monitor::{ACCEPT_ROLLBACK_BYTE, ProxyStatusReport, RELOAD_REQUEST_BYTE};
 use super::search::{ANSWER_BYTES_MAX, find_local_proxies, report_of_pid};
-use crate::config::OutputFormat;
+use crate::config::{OutputFormat, host_and_port};
 use crate::errln;
 use crate::terminal::EscapingWriter;
 
@@ -107,6 +107,56 @@ fn reload_proxy_and_wait(
         .into())
 }
 
+pub fn accept_rollback(address: &str) -> ExitCode {
+    let (found, mut errors) = find_local_proxies(Some(address));
+    for (ProxyStatusReport { pid, status, refuses_rollback, .. }, mut stream) in found {
+        if status.ready || status.draining {
+            errln!("process {pid} refuses no master: nothing has changed");
+        } else if !refuses_rollback {
+            errors.push(format!(
+                "process {pid} reaches no outdated master: see `packmaster proxy status`"
+            ));
+        } else if stream.write_all(&[ACCEPT_ROLLBACK_BYTE]).is_ok() && becomes_ready(pid) {
+            errln!(
+                "process {pid} now serves the older state. Do not start the later members with their old disks"
+            );
+        } else {
+            errors.push(format!("process {pid} is still not ready: see `packmaster proxy status`"));
+        }
+    }
+    errors.iter().for_each(|why| errln!("packmaster proxy accept-rollback: {why}"));
+    ExitCode::from(u8::from(!errors.is_empty()))
+}
+
+fn becomes_ready(pid: u32) -> bool {
+    let began = Instant::now();
+    while began.elapsed() < RELOAD_TIMEOUT {
+        if report_of_pid(pid).is_some_and(|report| report.status.ready) {
+            return true;
+        }
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    false
+}
+
+/// The two ways for a proxy that refuses a rollback.
+fn rollback_steps(report: &ProxyStatusReport) -> Vec<NextStep> {
+    let absent = report.status.nodes.iter().filter(|node| node.round_trip_us.is_none());
+    let start = |node: &NodeStatus| {
+        let host = host_and_port(&node.address).map_or(&*node.address, |(host, _)| host);
+        next_step::run(
+            "packmaster status",
+            "shows how to start that node, which may have later commits",
+        )
+        .on(host)
+    };
+    let accept = |listener: &String| {
+        let why = "only if the disks of the later members are gone for good: gives up all commits since that copy";
+        next_step::run(format!("packmaster proxy accept-rollback {}", quoted(listener)), why)
+    };
+    absent.map(start).chain(report.listeners.first().map(accept)).collect()
+}
+
 fn format_status_report(report: &ProxyStatusReport) -> String {
     let ProxyStatusReport { pid, version, listeners, certificate_days_left, status, syncs, .. } =
         report;
@@ -121,6 +171,11 @@ fn format_status_report(report: &ProxyStatusReport) -> String {
             "Not ready: the proxy reaches only another cluster, so it disconnects its clients."
                 .to_owned()
         }
+        _ if report.refuses_rollback => {
+            "Not ready: the only master that the proxy reaches has outdated members, so clients wait. That node seems \
+             to run on an old copy of its disk."
+                .to_owned()
+        }
         Some(node) if status.ready => {
             format!("Ready: {clients} through {node}. Other nodes that could take over: {spare}.")
         }
@@ -133,6 +188,9 @@ fn format_status_report(report: &ProxyStatusReport) -> String {
                 .to_owned()
         }
         Some(_) => "Not ready: the proxy reaches no master, so its clients wait.".to_owned(),
+        None if status.nodes.iter().any(|node| node.round_trip_us.is_some() && !node.is_in_other_cluster()) => {
+            "Not ready: the proxy reaches only nodes with outdated members, so its clients wait.".to_owned()
+        }
         None => "Not ready: the proxy reaches no node, so its clients wait.".to_owned(),
     }];
     if let Some(node) = followed
@@ -149,7 +207,11 @@ fn format_status_report(report: &ProxyStatusReport) -> String {
         };
         lines.push(format!("next    {}", step.shell_line()));
     }
-    if status.other_cluster || status.nodes.iter().any(|node| node.is_in_other_cluster()) {
+    if report.refuses_rollback {
+        lines.extend(
+            rollback_steps(report).iter().map(|step| format!("next    {}", step.shell_line())),
+        );
+    } else if status.other_cluster || status.nodes.iter().any(|node| node.is_in_other_cluster()) {
         let advice = "correct the list of nodes, or restart the proxy if the cluster was replaced";
         lines.push(format!("next    {advice}"));
     } else if followed.is_none() && certificate_days_left.is_some() && !status.draining {

@@ -10,6 +10,7 @@ mod follower;
 mod pieces;
 mod proof;
 mod silent;
+mod voters;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,7 +30,9 @@ use crate::admin::render::shell::printable;
 use crate::admin::status::readiness::cut_off_threshold_ms;
 use crate::delays::{LINK_SILENT_MS, NODE_SILENT_MS, PING_EVERY_MS, RetryTimer};
 use crate::failover::speed::Steps;
-use crate::node::state::{Action, Context, HandlerResult, local_file, peers, refuse, speed, voter};
+use crate::node::state::{
+    Act, Action, Context, HandlerResult, local_file, memory, peers, refuse, speed, voter,
+};
 use crate::replication::quorum::majority;
 use crate::replication::requests::{self, ReplyEnvelope};
 use crate::shelf::UncachedReadResult;
@@ -56,6 +59,7 @@ pub struct ConnectedProxies {
     disk_read_count: u64,
     dead_proxy_detector: DeadProxyDetector,
     sightings: ProxySightings,
+    refusal: voters::RefusalByProxy,
     /// The proxies whose positions this process has seen to be in this node's history (`proof`).
     verified_proxies: BTreeSet<BootId>,
     /// The members that keep data, as they are reported to proxies.
@@ -132,6 +136,9 @@ impl ConnectedProxies {
                 } else if let Some(follower) = follower {
                     follower.on_ping(&ping);
                 }
+                if let Some(commit) = ping.oversized_commit {
+                    memory::note_oversized(*commit, cx);
+                }
                 if let Some(seq) = ping.snapshots_from_seq {
                     self.snapshots_from_seq.insert(id, (Seq(seq), cx.now));
                 }
@@ -140,6 +147,7 @@ impl ConnectedProxies {
                     (!ping.stray.is_empty()).then(|| link.display_name(&ping.stray));
                 link.reported_trouble =
                     ping.trouble.map(|trouble| (link.display_name(&trouble.name), trouble.cause));
+                self.refusal.on_ping(link.reported_trouble.as_ref(), cx);
                 link.send_pong(id, ping.sent_us, state, &self.data_members, cx);
             }
             (Kind::Follow(follow), _)
@@ -242,7 +250,9 @@ impl ConnectedProxies {
             self.dead_proxy_detector.forget_dead_proxies(&self.follower_reports(cx), cx);
         }
         if self.sightings.take_due_update(cx) {
-            self.sightings.record_reported_proxies(&self.follower_reports(cx), cx);
+            let own = self.follower_reports(cx);
+            self.sightings.record_reported_proxies(&own, cx);
+            self.refusal.end_if_proxy_follows(&own, cx);
         }
     }
 
@@ -258,7 +268,9 @@ impl ConnectedProxies {
         if before == self.state_at_last_poll && cx.now.mono_us < self.next_poll_us {
             return;
         }
-        if self.refresh_timer.take_if_due(PING_EVERY_MS, cx.now) {
+        // All nodes tell a proxy of new voters at once, since it leaves a node that reports former ones.
+        let have_members_changed = cx.control.members_changed() > before.2;
+        if self.refresh_timer.take_if_due(PING_EVERY_MS, cx.now) || have_members_changed {
             self.refresh_verified_proxies(cx);
             self.refresh_data_members(cx);
         }
@@ -269,7 +281,7 @@ impl ConnectedProxies {
                     .push(Action::LinkClose { link: *id, reason: "the proxy is silent".into() });
                 return false;
             }
-            if state != before.0 || cx.now.mono_us >= link.pong_due_us {
+            if state != before.0 || have_members_changed || cx.now.mono_us >= link.pong_due_us {
                 link.send_pong(*id, 0, state, &self.data_members, cx);
             }
             let verified = &mut self.verified_proxies;
@@ -300,7 +312,12 @@ impl ConnectedProxies {
     /// The proxies that tell this node that they cannot serve.
     pub fn reported_troubles(&self) -> Vec<ProxyTrouble> {
         let troubles = self.links.values().filter_map(|link| link.reported_trouble.clone());
-        troubles.map(|(name, cause)| ProxyTrouble { name, cause }).take(TROUBLES_MAX).collect()
+        self.refusal
+            .trouble()
+            .into_iter()
+            .chain(troubles.map(|(name, cause)| ProxyTrouble { name, cause }))
+            .take(TROUBLES_MAX)
+            .collect()
     }
 
     /// The proxies that no node hears any more.
@@ -342,7 +359,7 @@ fn node_state_for_proxies(serving: bool, counts: bool, cx: &Context) -> NodeStat
         majority: majority(voters.len()) as u32,
         epoch: master.map_or(0, |(epoch, _)| epoch.0),
         serves: serving
-            && cx.voter.quarantine().is_none()
+            && voter::may(Act::Serve, cx)
             && local_file::has_elected_file(cx)
             && !cx.file.is_behind_for_lack_of_space(),
         hears_master: master.is_some_and(|(_, id)| peers::is_master_reachable(id, cx)),
@@ -395,6 +412,8 @@ impl ProxyConnection {
             lacks_majority: master_lacks_majority(cx),
             commit_ms: speed::time_for_ms(Steps::COMMIT, cx),
             oldest_seq: Some(cx.file.shelf().oldest_known_state().0),
+            voters: Some(voters::for_pong(cx)),
+            memory: cx.memory.lowest_limit().cloned(),
         };
         cx.actions.push(Action::link_send(id, 0, Kind::Pong(pong)));
     }

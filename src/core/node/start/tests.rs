@@ -108,7 +108,7 @@ fn a_missing_raft_log_is_a_loss_if_anything_shows_that_there_was_one() {
             for process in ["first", "next"] {
                 let core = on(&disk, born);
                 assert!(core.cx.voter.is_awaiting_raft_log(), "{process}, born {born}, {beside:?}");
-                assert!(voter::must_stay_silent(&core.cx) && disk.exists(REJOINING).unwrap());
+                assert!(!voter::may(voter::Act::Vote, &core.cx) && disk.exists(REJOINING).unwrap());
             }
         }
     }
@@ -164,7 +164,10 @@ fn an_outdated_disk_begins_with_an_empty_raft_log_once_it_is_marked_for_that() {
             "{process}"
         );
         assert_eq!(voter.quarantine(), None, "{process}");
-        assert!(voter::must_stay_silent(&core.cx) && core.cx.file.tip().seq == Seq(3), "{process}");
+        assert!(
+            !voter::may(voter::Act::Vote, &core.cx) && core.cx.file.tip().seq == Seq(3),
+            "{process}"
+        );
         assert!(!disk.exists(AMNESIAC).unwrap() && disk.exists("raft-a.lost").unwrap());
     }
 }
@@ -195,17 +198,24 @@ fn a_lost_promise_is_restored_from_the_raft_log() {
         let generation = own_generation(&core);
         elect_second(&mut core, 5, generation);
         assert!(
-            core.cx.voter.is_unproved() && !voter::must_stay_silent(&core.cx),
+            !voter::may(voter::Act::FollowEpoch, &core.cx)
+                && voter::may(voter::Act::Vote, &core.cx),
             "it votes in Raft only"
         );
         apply_barrier(&mut core, 10);
-        assert!(core.cx.voter.is_unproved(), "another process has proposed that one");
+        assert!(
+            !voter::may(voter::Act::FollowEpoch, &core.cx),
+            "another process has proposed that one"
+        );
         apply_barrier(&mut core, 11);
         assert_eq!(core.cx.voter.promised(), Epoch(5));
-        assert!(core.cx.voter.is_unproved(), "the new promise is not durable yet");
+        assert!(
+            !voter::may(voter::Act::FollowEpoch, &core.cx),
+            "the new promise is not durable yet"
+        );
         let out = asked_for(&mut core);
         carry_out(&mut core, NOW, out);
-        assert!(!core.cx.voter.is_unproved());
+        assert!(voter::may(voter::Act::FollowEpoch, &core.cx));
         assert_eq!(promise::read(&*disk).unwrap(), Some(Epoch(5)));
     }
 }
@@ -476,7 +486,7 @@ fn a_raft_log_that_is_damaged_in_both_copies_is_lost_and_kept_aside() {
     LOGS.iter().for_each(|name| put(&disk, name, &[7; 500]));
     for _ in 0..3 {
         let core = on(&disk, true);
-        assert!(core.cx.voter.is_awaiting_raft_log() && voter::must_stay_silent(&core.cx));
+        assert!(core.cx.voter.is_awaiting_raft_log() && !voter::may(voter::Act::Vote, &core.cx));
         assert_eq!(get(&disk, "raft-a.lost"), [7; 500], "an administrator may want to examine it");
         assert!(RaftLog::exists(&*disk).unwrap());
     }

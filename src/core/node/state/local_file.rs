@@ -7,6 +7,7 @@ mod follow;
 mod garbage;
 mod losses;
 mod marked;
+mod past_chains;
 mod rechain;
 mod served;
 mod slow_syncs;
@@ -21,7 +22,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::{
     acknowledged::*, cut_back::*, damage::*, follow::*, garbage::*, losses::*, marked::*,
-    rechain::*, served::*, space::*, tasks::*, transfer::*,
+    past_chains::*, rechain::*, served::*, space::*, tasks::*, transfer::*,
 };
 use crate::durus::{
     CommitChecker, CommitContext, CommitRequest, CommitVerdict, FinalRefusal, OidPool,

@@ -88,6 +88,15 @@ impl NodeSelector {
         let reached: BTreeSet<&str> = listed.map(|node| node.last_pong.name.as_str()).collect();
         let others = members.into_iter().filter(|member| !reached.contains(member.name.as_str()));
         wanted.extend(others.map(|member| member.peer.clone()));
+        if believed.is_none() && self.known_nodes.iter().any(|node| self.has_former_voters(node)) {
+            // The list may be as old as that node's voters.
+            let known = self.known_voters.iter().flat_map(|known| &known.members);
+            wanted.extend(
+                known
+                    .filter(|(name, _)| !reached.contains(name.as_str()))
+                    .map(|(_, peer)| peer.clone()),
+            );
+        }
 
         let followed = self.followed_node().map(|node| node.address.clone());
         let is_gone = |node: &mut KnownNode| node.is_learned && !wanted.contains(&node.address);

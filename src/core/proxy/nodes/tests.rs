@@ -1,4 +1,8 @@
+use packmaster_proto::proxy::RaftVoters;
+
 use super::*;
+
+mod former_voters;
 
 const SLAVE: NodeState = NodeState {
     epoch: 1,
@@ -19,8 +23,11 @@ struct Setting {
     says: [Option<(NodeState, u64, &'static str)>; 3],
     /// A request stays unanswered.
     waits: bool,
+    commit_bytes: u64,
     /// The oldest state that each node can read.
     oldest_seqs: [Option<u64>; 3],
+    /// What all nodes report; None: they run 0.6.0.
+    voters: Option<RaftVoters>,
 }
 
 impl Setting {
@@ -35,7 +42,9 @@ impl Setting {
             now,
             says: says.map(|(state, us)| Some((state, us, "ours"))),
             waits: false,
+            commit_bytes: 0,
             oldest_seqs: [None; 3],
+            voters: None,
         }
     }
 
@@ -50,6 +59,7 @@ impl Setting {
                     state: Some(state),
                     origin: origin.into(),
                     oldest_seq: self.oldest_seqs[at as usize],
+                    voters: self.voters.clone().map(|voters| RaftVoters { node: at + 1, ..voters }),
                     ..Pong::default()
                 };
                 self.nodes.on_message_received(LinkId(at), self.now);
@@ -60,7 +70,7 @@ impl Setting {
                 is_registered: true,
                 oldest_request_and_load_ids: [self.waits.then_some(1), None],
                 is_oldest_commit_stored: false,
-                pending_commit_bytes: 0,
+                pending_commit_bytes: self.commit_bytes,
                 feed_seq: Seq(0),
             };
             self.nodes.avoid_followed_if_stuck(&pending, self.now);
@@ -167,4 +177,18 @@ fn a_proxy_that_must_move_prefers_a_node_with_its_snapshots() {
     setting.nodes.set_snapshots(Some((Seq(5), 20_000)));
     setting.says[0] = Some((NodeState { drained: true, ..SLAVE }, 100, "ours"));
     assert_eq!([setting.after(100), setting.after(5000)], [Some(2); 2]);
+}
+
+#[test]
+fn a_preference_waits_for_long_commits_and_a_failure_does_not() {
+    let mut setting = Setting::new([(SLAVE, 200), (MASTER, 200), (SLAVE, 9000)], None);
+    assert_eq!(setting.after(2000), Some(0));
+    setting.nodes.on_client_commit(setting.now);
+    setting.commit_bytes = COMMIT_BYTES_THAT_STAY;
+    assert_eq!((setting.after(5000), setting.nodes.switch_due_us()), (Some(0), None));
+    setting.commit_bytes = 0;
+    assert_eq!(setting.after(20), Some(1));
+    setting.commit_bytes = COMMIT_BYTES_THAT_STAY;
+    setting.says[1] = None;
+    assert_eq!(setting.after(2000), Some(0));
 }
