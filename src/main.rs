@@ -3,11 +3,11 @@
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use clap::error::{ContextKind, ErrorKind};
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, FromArgMatches, Parser};
 use packmaster::tools::setup;
 use packmaster::{config, ctl, node, proxy, security, tools};
-use packmaster_server::{errln, sudo};
+use packmaster_server::{errln, sudo, terminal};
 
 /// A highly available storage server for Durus
 #[derive(Debug, Parser)]
@@ -98,12 +98,25 @@ fn parse_command_line(mut words: Vec<OsString>) -> Result<Command, clap::Error> 
     };
     let error = match attempt(&words) {
         Err(error) if is_unknown(&error, "--json") => error,
-        parsed => return parsed,
+        parsed => return parsed.map_err(|error| point_to_ctl(error, &words)),
     };
     if let Some(word) = words.iter_mut().find(|word| *word == "--json") {
         *word = "--output=json".into();
     }
     attempt(&words).map_err(|later| if is_unknown(&later, "--output") { error } else { later })
+}
+
+/// Adds a tip if the unknown command is one of `ctl`, such as `packmaster backup`.
+fn point_to_ctl(mut error: clap::Error, words: &[OsString]) -> clap::Error {
+    let mut verbs = ctl::GROUPS.iter().flat_map(|(_, verbs)| *verbs);
+    let unknown = error.get(ContextKind::InvalidSubcommand).map(ToString::to_string);
+    if let Some(verb) = verbs.find(|verb| unknown.as_deref() == Some(**verb) && words[1] == **verb)
+    {
+        let tip = format!("that is a command of ctl: packmaster ctl {verb}");
+        error.remove(ContextKind::SuggestedSubcommand);
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    }
+    error
 }
 
 fn main() -> ExitCode {
@@ -112,7 +125,19 @@ fn main() -> ExitCode {
     // As root, a node would leave files that its own user cannot read.
     let may_run_as_root = !matches!(command, Command::Node(_) | Command::Cluster(_));
     packmaster_cli::tools::setup::service::record_own_start();
+    let is_server = matches!(command, Command::Node(_) | Command::Proxy(_));
+    if is_server || matches!(command, Command::Serve(_) | Command::Join(_)) {
+        packmaster_server::config::memory::adopt_cgroup_limit();
+    }
+    if is_server {
+        packmaster_server::runtime::allocator::restart_with_fitting_settings();
+    }
     let code = run_subcommand(command);
+    if let Some(why) = terminal::output_error().filter(|_| code == ExitCode::SUCCESS && !is_server)
+    {
+        errln!("packmaster: the command was carried out, but its output cannot be written: {why}");
+        return ExitCode::FAILURE;
+    }
     if code != ExitCode::SUCCESS
         && may_run_as_root
         && let Some(advice) = sudo::sudo_hint()

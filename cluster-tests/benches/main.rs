@@ -14,6 +14,7 @@ mod failover;
 mod files;
 mod growth;
 mod membership;
+mod memory;
 mod own_archive;
 mod pack;
 mod pack_cluster;
@@ -34,7 +35,7 @@ use support::Options;
 /// A name, what the bench measures, its parts, and its function.
 type Bench = (&'static str, &'static str, &'static [&'static str], fn(&Options));
 
-const BENCHES: [Bench; 24] = [
+const BENCHES: [Bench; 25] = [
     ("application", "what a Python application feels", application::PARTS, application::run),
     ("archive", "a restore from a distant S3", &[], archive::run),
     ("backup", "a backup, beside cp, sync and sha1sum", &[], backup::run),
@@ -48,6 +49,7 @@ const BENCHES: [Bench; 24] = [
     ("files", "the tools on files, beside the usual commands", &[], files::run),
     ("growth", "starts and packs of a small and a large file", &[], growth::run),
     ("membership", "nodes that come back or join", &[], membership::run),
+    ("memory", "the memory that a large commit takes", &[], memory::run),
     ("own_archive", "a cluster's archive and its restore", own_archive::PARTS, own_archive::run),
     ("pack", "an offline pack, beside stock Durus", &[], pack::run),
     ("pack_cluster", "what clients notice of a pack", &[], pack_cluster::run),

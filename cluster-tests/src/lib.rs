@@ -9,6 +9,7 @@
 
 pub mod bigfile;
 pub mod binary;
+pub mod cgroup;
 pub mod child;
 pub mod client;
 pub mod clock;

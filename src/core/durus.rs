@@ -27,6 +27,7 @@ mod caches;
 mod commit;
 mod first_root;
 mod limits;
+pub(crate) mod memory;
 mod oids;
 pub(crate) mod reads;
 mod requests;
@@ -46,13 +47,16 @@ pub(crate) use first_root::RootCreationArbiter;
 pub use limits::{
     COMMAND_MAX, LimitUnit, Limits, ListenerPolicy, TRANSACTION_BYTES_MOST, WAIT_MAX,
 };
+pub use memory::COMMITS_IN_MEMORY;
 pub use oids::BLOCK_OIDS_MAX;
 pub(crate) use oids::{
     BLOCK_SESSION_ID, FileOidBounds, OidAllocationOutcome, OidOwnership, OidPool, SessionHost,
     SessionKey,
 };
 pub use reads::snapshots::LostSnapshots;
-pub(crate) use requests::{ForwardedCommit, MasterAnswer, RequestToMaster, TurnGrant};
+pub(crate) use requests::{
+    Announcement, CommitForm, ForwardedCommit, MasterAnswer, RequestToMaster, TurnGrant,
+};
 pub(crate) use sessions::Sessions;
 pub use sessions::close::CloseReason;
 pub(crate) use sessions::node::{CommittedStateView, ReadError, SessionAction, UncommittedTail};

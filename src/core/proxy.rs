@@ -16,7 +16,7 @@
 //! Only a reset of all disks undoes committed transactions. So each node that the proxy switches to proves the proxy's
 //! position by the chain (`node::handlers::proxies::proof`). Without proof there is a gap, and commits from before it
 //! are refused. If the position is not in the history, the cluster forgets the proxy. `reset` detects rolled-back
-//! epochs.
+//! epochs, and `nodes::voters` rolled-back members.
 //!
 //! Only syncs bypass the followed node: the proxy asks the master and other voters directly (`confirm`), or answers
 //! from its feed if its configuration allows that (`local_reads`).
@@ -40,7 +40,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use packmaster_proto::admin::AdminRequest;
 use packmaster_proto::admin::admin_request::Verb;
-use packmaster_proto::control::Member;
+use packmaster_proto::control::{Member, MemoryLimit};
 use slog::Logger;
 
 use self::block::ProxyOidPool;
@@ -49,6 +49,7 @@ use self::confirm::SyncConfirmer;
 pub use self::handover::{HandoverError, SAVED_FORMAT};
 use self::loads::PendingLoads;
 use self::local_reads::StalenessTracker;
+pub use self::nodes::KnownVoters;
 use self::nodes::NodeSelector;
 pub use self::status::{
     CacheStatus, FullStatus, NO_MAJORITY, NodeStatus, Status, StatusWithSnapshots, SyncStatus,
@@ -105,6 +106,7 @@ pub struct Proxy {
     staleness_tracker: StalenessTracker,
     /// See [`Proxy::allow_snapshot_reads`].
     snapshot_age_limit_ms: Option<u64>,
+    memory_limit: Option<MemoryLimit>,
     /// Clients wait here until the proxy has a position.
     startup_queue: StartupQueue,
     ping_timer: RetryTimer,
@@ -178,6 +180,7 @@ impl Proxy {
             forwarded_sync_count: 0,
             staleness_tracker: StalenessTracker::default(),
             snapshot_age_limit_ms: None,
+            memory_limit: None,
             startup_queue: StartupQueue::default(),
             ping_timer: RetryTimer::default(),
             next_periodic_check_us: 0,
@@ -195,6 +198,32 @@ impl Proxy {
         self.nodes.prefer_previous_cluster(origin, addresses);
     }
 
+    /// Passes in the voters that an earlier process has stored, unless that process has handed over newer ones.
+    #[doc(hidden)]
+    pub fn remember_voters(&mut self, voters: KnownVoters) {
+        if self.nodes.known_voters().is_none() && !mutant!(KnownVotersForgotten) {
+            self.nodes.set_known_voters(Some(voters));
+        }
+    }
+
+    /// What to store for [`Proxy::remember_voters`], if that has changed since the last call.
+    #[doc(hidden)]
+    pub fn take_changed_voters(&mut self) -> Option<Option<KnownVoters>> {
+        self.nodes.take_change_of_known_voters().then(|| self.nodes.known_voters().cloned())
+    }
+
+    /// An administrator lets the proxy follow the master that it refuses at present for its former voters.
+    #[doc(hidden)]
+    pub fn accept_rollback(&mut self) {
+        if self.nodes.reaches_only_former_voters(self.now) {
+            slog::warn!(
+                self.setup.log,
+                "an administrator has accepted that the cluster goes back to earlier members"
+            );
+            self.nodes.set_known_voters(None);
+        }
+    }
+
     /// Lets the proxy answer a sync from its feed if a confirmed sync began at most this long ago.
     /// [`Proxy::set_boot_time_us`] must then be called before each step.
     pub fn allow_local_reads(&mut self, max_staleness_us: u64) {
@@ -206,6 +235,13 @@ impl Proxy {
     pub fn allow_snapshot_reads(&mut self, max_ms: u64) {
         self.snapshot_age_limit_ms = Some(max_ms);
         self.enrollment.sessions.allow_snapshot_reads(max_ms);
+    }
+
+    /// Sets the memory limit of this process. Call before `step`.
+    #[doc(hidden)]
+    pub fn set_memory_limit(&mut self, limit: Option<MemoryLimit>) {
+        self.enrollment.sessions.set_own_memory_limit(limit.clone());
+        self.memory_limit = limit;
     }
 
     /// For the simulator, whose commits are small. It holds until the cluster forgets this proxy.
@@ -265,7 +301,12 @@ impl Proxy {
             }
             Input::Admin { request, message } => {
                 let lost_snapshots = self.enrollment.sessions.lost_snapshots();
-                let status = StatusWithSnapshots { full: self.full_status(), lost_snapshots };
+                let refuses_rollback = self.nodes.reaches_only_former_voters(now);
+                let status = StatusWithSnapshots {
+                    full: self.full_status(),
+                    lost_snapshots,
+                    refuses_rollback,
+                };
                 let reply = data_reply(message.id, &status);
                 self.actions.push(Action::AdminReply { request, reply });
             }

@@ -56,6 +56,8 @@ pub(crate) use store::TxOrderViolation;
 pub use store::prefetch::{UncachedReadRequest, UncachedReadResult};
 pub use store::record_cache::RECORD_CACHE_BYTES;
 pub use store::{OpenedShelf, Shelf};
+pub(crate) use transaction::draft::DraftHasher;
+pub use transaction::draft::TxDraft;
 pub use transaction::{
     BuiltTx, CHAIN_RECORD_LEN, ChainSoFar, PREAMBLE, ParsedTx, SEAL_RECORD_LEN, SealInfo,
     TransactionKind, TxBuilder, TxMeta, TxRecordLocation, announced_len, build, check_chain,

@@ -5,6 +5,7 @@
 //! same file, except for `node`, `data` and `[listen]`.
 
 mod address;
+mod cgroup;
 mod check;
 mod command;
 pub(crate) mod file;
@@ -12,6 +13,7 @@ mod hooks;
 mod host;
 mod join;
 mod limits;
+pub mod memory;
 mod networks;
 mod otlp;
 mod ports;
@@ -32,6 +34,7 @@ pub use command::{Args, run};
 pub use file::addresses_in;
 pub use hooks::{Hook, HookAction, RawHook};
 pub use host::{HostConfigProblem, HostSystemFiles};
+pub use join::advertised_address;
 pub use limits::{EXAMPLE, Limits, RawLimits};
 pub use networks::{AllowedNetworksByPort, Networks};
 pub use otlp::Otlp;

@@ -7,6 +7,7 @@ pub mod activation;
 pub mod admission;
 pub mod bind;
 pub mod certificate;
+pub(crate) mod commit_frames;
 pub(crate) mod connection;
 pub mod frame;
 pub(crate) mod handshakes;

@@ -25,7 +25,7 @@ pub use self::status::{LocalProxyStatus, local_proxies};
 use crate::config::{
     ConfigError, OneOrMore, OutputFormat, ProxyConfig, RawProxy, RawTls, split_list,
 };
-use crate::enrolment::home::refuse_root_in_service_directory;
+use crate::enrolment::home::EnrolmentDirectory;
 use crate::enrolment::token;
 use crate::security::PemFilePaths;
 use crate::system::print_error_and_fail;
@@ -93,6 +93,15 @@ enum Verb {
         /// Only the proxy that listens here
         address: Option<String>,
     },
+    /// Let a proxy serve a node whose disk is from before the cluster grew. All later commits are given up
+    #[command(
+        after_help = "Exit status: 0 the proxy serves; 1 it does not (the reason is printed).\nExample: packmaster \
+            proxy accept-rollback /tmp/proxy.sock"
+    )]
+    AcceptRollback {
+        /// Where the proxy listens
+        address: String,
+    },
 }
 
 /// Whether the command is `proxy status` without an address.
@@ -104,6 +113,7 @@ pub fn run(args: Args) -> ExitCode {
     match &args.verb {
         Some(Verb::Status { address, output }) => return status::run(address.as_deref(), *output),
         Some(Verb::Reload { address }) => return status::reload(address.as_deref()),
+        Some(Verb::AcceptRollback { address }) => return status::accept_rollback(address),
         None => {}
     }
     if let Some(given) = &args.join {
@@ -113,8 +123,8 @@ pub fn run(args: Args) -> ExitCode {
             .and_then(|token| join(&token, args.data.as_deref(), &args.listen, &more));
         return print_error_and_fail("packmaster proxy", error);
     }
-    let directory = args.config.as_ref().map(|file| file.with_file_name("."));
-    if let Some(Err(error)) = directory.as_deref().map(refuse_root_in_service_directory) {
+    let home = args.config.as_deref().and_then(EnrolmentDirectory::of_configuration);
+    if let Some(Err(error)) = home.as_ref().map(join::check_may_start) {
         return print_error_and_fail("packmaster proxy", error);
     }
     let exit_with_stdin = args.exit_with_stdin;

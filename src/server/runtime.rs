@@ -2,6 +2,7 @@
 //! `threads` does the blocking work (data disk, Raft log, jobs), and `readers` reads objects that are not in
 //! memory. `systemd` reports to the supervisor.
 
+pub mod allocator;
 pub mod backoff;
 pub(crate) mod first_process;
 pub(crate) mod last_signals;

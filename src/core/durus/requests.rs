@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::caches::still_cached::RemovedOidsStillCached;
 use super::sessions::node::UncommittedTail;
 use super::turns::{ClientThread, TurnRequest};
+use crate::shelf::TxDraft;
 use crate::types::{CommitId, Epoch, Generation, Oid, Seq};
 
 /// A request to the master. `session` is the connection's number on the asking node.
@@ -22,8 +23,8 @@ pub enum RequestToMaster {
     /// `SendTouched`, the same commit is sent again with `read_set`.
     Commit(Arc<ForwardedCommit>),
     /// Asks for the outcome of a large commit without sending its records again. Answer: as for `Commit`, or
-    /// `SendRecords`. `copy` says how often the whole commit was sent before.
-    CommitAgain { commit_id: CommitId, full_send_count: u32 },
+    /// `SendRecords`. `full_send_count` grows with each copy. Under a memory limit, this also precedes the first copy.
+    CommitAgain { commit_id: CommitId, full_send_count: u32, announced: Announcement },
     /// Asks for `count` unused oids. Answer: `Oids` or `Refused`.
     NewOids { session: u64, count: u32 },
     /// Asks for a turn. Answer: `Turn`.
@@ -57,6 +58,24 @@ pub struct ForwardedCommit {
     /// Oids that a proxy has given to the session from its own block.
     pub claimed: Vec<Oid>,
     pub client_thread: Option<ClientThread>,
+    pub form: CommitForm,
+}
+
+/// How the records of a commit travel.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub enum CommitForm {
+    #[default]
+    Records,
+    ToBeDrafted,
+    /// The records are parts of this draft.
+    Draft(TxDraft),
+}
+
+/// What the master must know of a commit to make room for it. Zeros come from a version before 0.7.0.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Announcement {
+    pub session: u64,
+    pub bytes: u64,
 }
 
 impl ForwardedCommit {

@@ -33,7 +33,9 @@
 //! **Commits** are answered when the transaction is visible on this node and the setting `durability` permits it. The
 //! session knows that from the master's answer, or from the acknowledged position that the master announces. If the
 //! client leaves earlier, its session remains until the outcome is known, because its oids are not free until then.
+//! `replication::unanswered` says when a commit is abandoned.
 
+mod admission;
 pub(super) mod answers;
 pub(super) mod close;
 pub(super) mod commands;
@@ -118,6 +120,7 @@ pub struct Sessions {
     pub(super) awaiting_repair: BTreeSet<ConnId>,
     session_timeouts: BTreeSet<(u64, ConnId)>,
     pub(super) pending_commit_bytes: u64,
+    admission: admission::CommitAdmission,
     /// Memory as limited by `clients_bytes_max`. Each session's part is updated when it does something.
     total_memory_bytes: u64,
     /// Statistics of client activity, collected only while an administrator asks for them.
@@ -197,7 +200,9 @@ impl Sessions {
     }
 
     pub(super) fn close_if_input_ended(&mut self, conn: ConnId, out: &mut Vec<SessionAction>) {
-        let is_over = |session: &Session| session.has_input_ended && session.wait_state.is_none();
+        let is_over = |session: &Session| {
+            session.has_input_ended && session.wait_state.is_none() && !session.awaits_room
+        };
         if self.sessions.get(&conn).is_some_and(is_over) {
             self.close(conn, CloseReason::Finished, out);
         }
@@ -266,6 +271,12 @@ impl Sessions {
         self.session_by_request_id.contains_key(&id) || self.sync_waiters.contains_key(&id)
     }
 
+    /// Whether the client of this request has closed its connection. That looks like the end of its input.
+    pub fn has_client_left(&self, id: u64) -> bool {
+        let session = self.session_by_request_id.get(&id).and_then(|conn| self.sessions.get(conn));
+        session.is_some_and(|session| session.is_closed || session.has_input_ended)
+    }
+
     /// The time at which [`Sessions::tick`] must be called, in microseconds of the monotonic clock. It is 0 if work is
     /// waiting, and None if nothing is scheduled.
     pub fn deadline(&self) -> Option<u64> {
@@ -316,6 +327,14 @@ impl Sessions {
                 return self.continue_without_turn(conn, then, now, out);
             }
             _ if session.fallback_seq.is_some() => return self.stop_awaiting_uncommitted(conn),
+            None if session.awaits_room => {
+                let what = "a commit was not read, since other long commits have used the memory all that time";
+                CloseReason::limit_exceeded(
+                    super::WAIT_MAX,
+                    self.limits.wait_max_ms / 1000,
+                    what.into(),
+                )
+            }
             None if silent_ms < self.limits.command_max_ms => {
                 return self.enforce_minimum_input_rate(conn, now, out);
             }
@@ -360,6 +379,9 @@ impl Sessions {
             // No timeout: this delay is caused by this node.
             _ if session.is_waiting_for_work_share() => None,
             (Some(_), _) => Some((session.waiting_since, self.limits.wait_max_ms)),
+            (None, _) if session.awaits_room => {
+                Some((session.waiting_since, self.limits.wait_max_ms))
+            }
             // No timeout before the client has received all that it was sent. The shell watches that.
             (None, true) if session.draining.is_some() => None,
             (None, true) => Some((session.awaiting_input_since(), self.limits.command_max_ms)),
@@ -539,6 +561,7 @@ impl Sessions {
         let session = self.sessions.remove(&conn).expect("a session is forgotten once");
         self.total_memory_bytes -= session.counted_memory_bytes;
         assert!(session.is_closed, "session {conn} is open");
+        self.release_room(conn, out);
         if session.may_hold_oids_on_master {
             self.notify_master(RequestToMaster::FreeSession { session: conn.0 }, out);
         }

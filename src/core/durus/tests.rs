@@ -3,6 +3,7 @@
 mod close;
 mod commit;
 mod delayed_syncs;
+mod memory;
 mod pace;
 mod read_ahead;
 mod referenced;

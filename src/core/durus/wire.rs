@@ -101,6 +101,18 @@ fn parse_bulk_load_oids(body: &[u8], limits: &Limits) -> Result<Option<Vec<Oid>>
     }))
 }
 
+/// The length with which the data of a commit begins, if it has arrived.
+pub(super) fn announced_commit_bytes(buffer: &[u8]) -> Option<u64> {
+    read_be_u32(buffer).map(u64::from)
+}
+
+/// The number of records in a commit's data, up to the first one with a wrong length.
+pub(super) fn count_records<'a>(data: &'a [u8]) -> u64 {
+    let after_first =
+        |rest: &&'a [u8]| rest.get(4 + read_be_u32(rest).filter(|len| *len >= 8)? as usize..);
+    std::iter::successors(Some(data), after_first).count() as u64 - 1
+}
+
 /// Takes the data that a client sends after the answer to `C`: length:4 and that many bytes. None if it has not arrived
 /// completely. Empty data means that the client aborts the commit.
 pub fn take_commit_data(

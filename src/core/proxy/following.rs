@@ -118,6 +118,7 @@ impl Proxy {
         if self.nodes.followed_link() == Some(link) {
             let ProxyRegistration { sessions, loads, .. } = &mut self.enrollment;
             ping.follows = true;
+            ping.oversized_commit = sessions.take_oversized_commit().map(Box::new);
             ping.takes_busy = true;
             ping.clients = sessions.len() as u64;
             ping.oldest_seq = sessions.oldest_readable_seq(self.now).0;
@@ -236,6 +237,7 @@ impl Proxy {
             return;
         }
         let Some(link) = self.nodes.followed_link() else { return };
+        self.enrollment.sessions.set_cluster_memory_limit(self.nodes.cluster_memory_limit());
         if let Some(sync) = overdue {
             self.forward_to_master(link, sync);
         }
@@ -322,7 +324,9 @@ impl Proxy {
         if index == 0 {
             self.send_follow_request();
         }
-        self.enrollment.requests.on_registered(epoch);
+        let mut actions = Vec::new();
+        self.enrollment.requests.on_registered(&reply, &mut self.enrollment.sessions, &mut actions);
+        self.on_session_actions(actions);
         let mut revoked: Vec<_> = reply.revoked.into_iter().map(wire::pool).collect();
         let revived = revoked.iter().filter(|(session, _)| *session == BLOCK_SESSION_ID);
         let revived = Vec::from_iter(revived.flat_map(|(_, oids)| oids).copied());
@@ -338,6 +342,7 @@ impl Proxy {
             "clients" => self.enrollment.sessions.len());
         self.end_all_sessions(&CloseReason::ProxyForgotten);
         self.enrollment = ProxyRegistration::new(self.enrollment.next_proxy_id(), &self.setup);
+        self.set_memory_limit(self.memory_limit.clone());
         if let Some(max_ms) = self.snapshot_age_limit_ms {
             self.allow_snapshot_reads(max_ms);
         }

@@ -11,9 +11,10 @@ use serde::{Deserialize, Serialize};
 
 use super::wire::{self, WireError};
 use crate::durus::{
-    ClientThread, ForwardedCommit, MasterAnswer, RemovedOidsStillCached, RequestToMaster,
-    TurnGrant, TurnKind, TurnRequest, TurnScope, UncommittedTail,
+    Announcement, ClientThread, CommitForm, ForwardedCommit, MasterAnswer, RemovedOidsStillCached,
+    RequestToMaster, TurnGrant, TurnKind, TurnRequest, TurnScope, UncommittedTail,
 };
+use crate::shelf::TxDraft;
 use crate::types::{BootId, Epoch, Generation, Oid, Seq};
 
 const CLIENT_NAME_CHARS_MAX: usize = 200;
@@ -45,9 +46,17 @@ pub(crate) fn encode_request(request: RequestEnvelope) -> pb::ClientRequest {
         RequestToMaster::Sync => PbAsk::Sync(pb::Sync { sender_confirms: false }),
         RequestToMaster::ConfirmedSync => PbAsk::Sync(pb::Sync { sender_confirms: true }),
         RequestToMaster::Commit(commit) => PbAsk::Commit(encode_commit(&commit)),
-        RequestToMaster::CommitAgain { commit_id, full_send_count: copy } => {
+        RequestToMaster::CommitAgain { commit_id, full_send_count: copy, announced } => {
+            let Announcement { session, bytes: announced_bytes } = announced;
             let commit_id = Bytes::copy_from_slice(&commit_id.0);
-            PbAsk::Commit(pb::Commit { commit_id, again: true, copy, ..pb::Commit::default() })
+            PbAsk::Commit(pb::Commit {
+                commit_id,
+                again: true,
+                copy,
+                session,
+                announced_bytes,
+                ..pb::Commit::default()
+            })
         }
         RequestToMaster::NewOids { session, count } => {
             PbAsk::NewOids(pb::NewOids { session, count })
@@ -95,6 +104,9 @@ fn encode_commit(commit: &ForwardedCommit) -> pb::Commit {
         copy: 0,
         claimed: commit.claimed.iter().map(|oid| oid.0).collect(),
         thread: commit.client_thread.map(|thread| thread.0),
+        announced_bytes: 0,
+        draft: Bytes::new(),
+        is_for_draft: commit.form != CommitForm::Records,
     }
 }
 
@@ -133,6 +145,7 @@ pub fn decode_request(request: pb::ClientRequest) -> Result<RequestEnvelope, Wir
         PbAsk::Commit(commit) if commit.again => RequestToMaster::CommitAgain {
             commit_id: wire::decode_commit_id(&commit.commit_id)?,
             full_send_count: commit.copy,
+            announced: Announcement { session: commit.session, bytes: commit.announced_bytes },
         },
         PbAsk::Commit(commit) => RequestToMaster::Commit(Arc::new(decode_commit(commit)?)),
         PbAsk::NewOids(pb::NewOids { session, count }) => {
@@ -170,8 +183,16 @@ fn decode_turn_request(turn: &pb::Reserve) -> Result<TurnRequest, WireError> {
 }
 
 fn decode_commit(commit: pb::Commit) -> Result<ForwardedCommit, WireError> {
-    let records =
-        commit.records.into_iter().map(|object| (Oid(object.oid), object.record)).collect();
+    let (form, records) = if commit.draft.is_empty() {
+        (
+            CommitForm::Records,
+            commit.records.into_iter().map(|object| (Oid(object.oid), object.record)).collect(),
+        )
+    } else {
+        let (draft, records) =
+            TxDraft::parse(commit.draft).ok_or(WireError::Missing("a part of a commit's draft"))?;
+        (CommitForm::Draft(draft), records)
+    };
     let uncommitted_tip_seen =
         (commit.ahead_seq != 0).then_some((Epoch(commit.ahead_epoch), Seq(commit.ahead_seq)));
     Ok(ForwardedCommit {
@@ -183,6 +204,7 @@ fn decode_commit(commit: pb::Commit) -> Result<ForwardedCommit, WireError> {
         read_set: decode_touched_oids(commit.has_touched, &commit.touched)?,
         claimed: commit.claimed.into_iter().map(Oid).collect(),
         client_thread: commit.thread.map(ClientThread),
+        form,
     })
 }
 
@@ -268,6 +290,7 @@ mod tests {
             read_set: touched.clone(),
             claimed: vec![Oid(8)],
             client_thread: Some(ClientThread(0)),
+            form: CommitForm::Records,
         };
         let turn = TurnRequest {
             session: 1,
@@ -288,7 +311,11 @@ mod tests {
                 ..commit.clone()
             })),
             RequestToMaster::Commit(Arc::new(commit)),
-            RequestToMaster::CommitAgain { commit_id: CommitId([9; 16]), full_send_count: 2 },
+            RequestToMaster::CommitAgain {
+                commit_id: CommitId([9; 16]),
+                full_send_count: 2,
+                announced: Announcement { session: 3, bytes: 4 },
+            },
             RequestToMaster::NewOids { session: 1, count: 2 },
             RequestToMaster::Turn(turn.clone().into()),
             RequestToMaster::Turn(Box::new(TurnRequest {

@@ -16,6 +16,8 @@ use crate::work;
 /// A node takes no commit of more than 1 GiB (`durus::TRANSACTION_BYTES_MOST`), and in a file a transaction is only a
 /// little longer. So a longer one cannot exist.
 const TRANSACTION_BYTES_MAX: u64 = 2 << 30;
+/// The allocator copies a shorter buffer when it grows, and so needs its memory twice.
+pub const RESERVED_BYTES_MAX: u64 = 64 << 20;
 
 /// How transfers are divided and paced. The simulator uses smaller numbers than production.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -145,7 +147,8 @@ impl TransactionAssembler {
             if offset > 0 || data.is_empty() {
                 return Ok(());
             }
-            self.held = Some(PartialTransaction::new(key, len, Vec::new()));
+            let bytes = Vec::with_capacity(len.min(RESERVED_BYTES_MAX) as usize);
+            self.held = Some(PartialTransaction::new(key, len, bytes));
         }
         let PartialTransaction { bytes, running_chain, .. } =
             self.held.as_mut().expect("of this key");

@@ -2,58 +2,25 @@
 //!
 //! Nothing is sent to a master before it has confirmed the registration. Only the master to which a request was last
 //! sent can answer it.
+//!
+//! A commit may be what makes its master fail, such as by using up the memory. So it is *abandoned* after a few such
+//! failures, or after one if its client has left. Its connection is closed, since the commit may be stored. That
+//! happens only when a later master serves: no copy can be appended any more, so the session's oids may be freed.
+
+mod request;
 
 use std::collections::BTreeMap;
 
+use packmaster_proto::replication::RegisterReply;
 use serde::{Deserialize, Serialize};
 
+use self::request::{Receiver, UnansweredRequest};
 use crate::delays::ASK_AGAIN_MS;
 use crate::durus::{BLOCK_SESSION_ID, MasterAnswer, RequestToMaster, SessionAction, Sessions};
 use crate::types::{Epoch, Now};
 
-#[derive(Serialize, Deserialize)]
-struct UnansweredRequest {
-    ask: RequestToMaster,
-    /// The epoch in which the request was last sent, and when.
-    sent: Option<(Epoch, Now)>,
-    copies: u32,
-    /// The master was asked whether the last copy has arrived.
-    is_outcome_query_sent: bool,
-}
-
-impl UnansweredRequest {
-    /// The request in the form in which it is sent now.
-    ///
-    /// A commit of more than `again_bytes_max` is not repeated. Instead the master is asked whether it has arrived. The
-    /// master reads that question after the last copy, so if it does not have the commit by then, it will not get it. A
-    /// new epoch is no exception: its master is often the same node, and a copy for each epoch would queue on the
-    /// connection.
-    fn prepare_to_send(&mut self, epoch: Epoch, again_bytes_max: u64, now: Now) -> RequestToMaster {
-        let before = self.sent.replace((epoch, now));
-        let is_repeated = before.is_some_and(|(to, _)| to == epoch || !mutant!(SentInEachEpoch));
-        match &self.ask {
-            RequestToMaster::Commit(commit) if is_repeated && commit.bytes() > again_bytes_max => {
-                self.is_outcome_query_sent = true;
-                RequestToMaster::CommitAgain {
-                    commit_id: commit.commit_id,
-                    full_send_count: self.copies,
-                }
-            }
-            ask => {
-                self.copies = self.copies.saturating_add(1);
-                self.is_outcome_query_sent = false;
-                ask.clone()
-            }
-        }
-    }
-
-    /// Whether a `MasterAnswer::SendRecords` refers to the last copy of the commit. Several `CommitAgain` may have
-    /// queued behind an earlier copy, and each gets that answer. A master of 0.1.0 does not name the copy: `copy` is 0.
-    fn is_about_last_copy(&self, copy: u32) -> bool {
-        (self.is_outcome_query_sent && [self.copies, 0].contains(&copy))
-            || mutant!(SentForEachAnswer)
-    }
-}
+/// A commit is abandoned when so many masters have failed after it was sent to them.
+const FAILED_MASTERS_MAX: u32 = 3;
 
 /// The requests that the master has not answered yet, by id, and whether the master knows the sessions.
 #[derive(Default, Serialize, Deserialize)]
@@ -62,6 +29,7 @@ pub struct PendingMasterRequests {
     /// The epoch whose master knows the sessions.
     registered_epoch: Option<Epoch>,
     last_registration_sent: Option<(Epoch, Now)>,
+    does_master_take_drafts: bool,
     may_have_unsent: bool,
     /// The last request for a pack. One at a time is enough for all clients.
     last_pack_request_id: Option<u64>,
@@ -75,10 +43,7 @@ impl PendingMasterRequests {
             }
             self.last_pack_request_id = Some(id);
         }
-        self.open.insert(
-            id,
-            UnansweredRequest { ask, sent: None, copies: 0, is_outcome_query_sent: false },
-        );
+        self.open.insert(id, UnansweredRequest::new(ask));
         self.may_have_unsent = true;
     }
 
@@ -134,9 +99,45 @@ impl PendingMasterRequests {
         !waits
     }
 
-    pub fn on_registered(&mut self, epoch: Epoch) {
+    /// The master takes requests from now on. Abandons the commits that must not be sent to it.
+    pub fn on_registered(
+        &mut self,
+        reply: &RegisterReply,
+        sessions: &mut Sessions,
+        out: &mut Vec<SessionAction>,
+    ) {
+        let epoch = Epoch(reply.epoch);
         self.registered_epoch = Some(epoch);
+        self.does_master_take_drafts = reply.takes_drafts;
         self.may_have_unsent = true;
+        self.open.retain(|id, open| {
+            if !open.take_has_lost_its_master(epoch) || reply.is_epoch_planned || sessions.is_commit_visible(*id) {
+                return true;
+            }
+            open.failed_master_count += 1;
+            let why = if open.failed_master_count >= FAILED_MASTERS_MAX && !mutant!(ResentWithoutEnd) {
+                format!("{FAILED_MASTERS_MAX} masters in a row have failed with this commit, perhaps out of memory")
+            } else if sessions.has_client_left(*id) && !mutant!(ResentForNobody) {
+                "a master has failed with this commit, and its client has left".to_owned()
+            } else {
+                return true;
+            };
+            sessions.on_request_refused(*id, &format!("outcome unknown, and not sent again: {why}"), out);
+            false
+        });
+    }
+
+    /// The commits that have one try left, except for the shortest. They wait, so that one does not take all with it.
+    fn commits_awaiting_last_try(&self, sessions: &Sessions) -> Vec<u64> {
+        let suspects = self.open.iter().filter(|(id, open)| {
+            open.failed_master_count + 1 == FAILED_MASTERS_MAX
+                && sessions.is_request_outstanding(**id)
+                && !sessions.is_commit_visible(**id)
+                && !mutant!(SuspectsSentTogether)
+        });
+        let mut suspects = Vec::from_iter(suspects.map(|(id, open)| (open.commit_bytes(), *id)));
+        suspects.sort();
+        suspects.into_iter().skip(1).map(|(_, id)| id).collect()
     }
 
     pub fn forget_registration(&mut self) {
@@ -147,7 +148,7 @@ impl PendingMasterRequests {
     /// Registers and sends all requests again, since everything that was sent may be lost.
     pub fn mark_all_as_unsent(&mut self) {
         self.forget_registration();
-        self.open.values_mut().for_each(|open| open.sent = None);
+        self.open.values_mut().for_each(UnansweredRequest::mark_as_unsent);
     }
 
     pub fn set_may_have_unsent(&mut self) {
@@ -168,10 +169,18 @@ impl PendingMasterRequests {
         sessions: &Sessions,
         now: Now,
     ) -> Vec<(u64, RequestToMaster)> {
-        self.may_have_unsent = false;
+        let postponed = self.commits_awaiting_last_try(sessions);
+        self.may_have_unsent = !postponed.is_empty();
+        let receiver = Receiver {
+            epoch,
+            again_bytes_max,
+            takes_drafts: self.does_master_take_drafts,
+            memory_limit: sessions.cluster_memory_limit(),
+        };
         let mut due = Vec::new();
         self.open.retain(|id, open| {
             let is_due = match open.sent {
+                _ if postponed.contains(id) => false,
                 None => true,
                 Some((to, at)) if to == epoch => now.since_ms(at) >= ASK_AGAIN_MS,
                 Some(_) => earlier_commits || !matches!(open.ask, RequestToMaster::Commit(_)),
@@ -179,7 +188,7 @@ impl PendingMasterRequests {
             if !is_due || !is_request_still_needed(*id, &open.ask, sessions) {
                 return !is_due;
             }
-            due.push((*id, open.prepare_to_send(epoch, again_bytes_max, now)));
+            due.push((*id, open.prepare_to_send(&receiver, now)));
             true
         });
         due
@@ -206,16 +215,14 @@ impl PendingMasterRequests {
             MasterAnswer::RegisterFirst => {
                 // The master has not looked at the request. If it took an earlier copy, it recognises the commit by its
                 // id.
-                request.sent = None;
+                request.mark_as_unsent();
                 if self.is_registered(epoch) {
                     self.forget_registration();
                 }
             }
             MasterAnswer::SendRecords { copy } => {
-                if request.is_about_last_copy(copy) {
-                    request.sent = None;
-                    self.may_have_unsent = true;
-                }
+                request.on_records_wanted(epoch, copy);
+                self.may_have_unsent |= request.sent.is_none();
             }
             MasterAnswer::SendTouched => {
                 if matches!(&request.ask, RequestToMaster::Commit(commit) if commit.read_set.is_none())

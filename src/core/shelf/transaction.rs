@@ -6,6 +6,8 @@
 //!
 //! All functions work on bytes in memory and do not trust them: each length is compared with the bytes that are there.
 
+pub(super) mod draft;
+
 use std::fmt;
 use std::ops::Range;
 

@@ -41,7 +41,7 @@ impl RawConfig {
             return Err(bad_key("keep_generations", why));
         }
         let nodes = members.len() + self.join.as_ref().map_or(0, Vec::len);
-        let limits = check_limits(self.limits, nodes)?;
+        let limits = check_limits(self.limits.clone(), nodes)?;
         let listen = check_listen(self.listen, me, !self.listener.is_empty())?;
         let listeners =
             ports::check_listeners(self.listener, &listen.durus, &listen.allow, &limits.clients)?;
@@ -58,7 +58,7 @@ impl RawConfig {
             keep_generations,
             hooks: super::hooks::check_hooks(self.hook)?,
             timing: check_timing(self.timing)?,
-            limits,
+            limits: super::memory::fitted(limits, &self.limits),
             join: self.join,
             log: check_log(self.log)?,
             members,

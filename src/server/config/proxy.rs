@@ -114,7 +114,7 @@ impl RawProxy {
             return Err(bad_key("snapshot_reads", why));
         }
         self.limits.clients_max.get_or_insert(DEFAULT_CLIENTS_MAX);
-        let limits = check_limits(self.limits, 1 + self.nodes.len())?;
+        let limits = check_limits(self.limits.clone(), 1 + self.nodes.len())?;
         let durus =
             parse_durus_addresses(&self.listen.durus.map_or(Vec::new(), |addresses| addresses.0))?;
         let allow = AllowedNetworksByPort::check(self.listen.allow.unwrap_or_default())?;
@@ -124,7 +124,9 @@ impl RawProxy {
             members_file: self.members_file,
             cluster: self.cluster,
             name: self.name,
-            cache_bytes_max: self.cache.map_or(DEFAULT_CACHE_BYTES, |size| size.0),
+            cache_bytes_max: self
+                .cache
+                .map_or(super::memory::lowered_cache_bytes(DEFAULT_CACHE_BYTES), |size| size.0),
             drain: self.drain.map_or(DEFAULT_DRAIN_TIME, |duration| duration.0),
             max_staleness,
             snapshot_age_limit,
@@ -138,7 +140,7 @@ impl RawProxy {
                 Tls::Required(files) => Some(files),
                 _ => None,
             },
-            limits,
+            limits: super::memory::fitted(limits, &self.limits),
             log: check_log(self.log)?,
         })
     }

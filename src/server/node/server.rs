@@ -33,6 +33,7 @@ use super::peers::links::{Links, SharedLinkContext};
 use super::peers::listener::{LatestConnections, PeerPortContext};
 use super::peers::{host_socket, listener};
 use crate::config::Config;
+use crate::config::memory::limit_for_core;
 use crate::disk::release::drop_in_background;
 pub use crate::net::ServeError;
 use crate::net::activation::SystemdListener;
@@ -360,7 +361,10 @@ fn peer_port_context(
         current: LatestConnections::default(),
         refusals: Default::default(),
         handshakes: Default::default(),
-        proxies: ProxyLinks::new(to_core.clone(), config.limits.peer_queue_bytes_max),
+        proxies: ProxyLinks::new(to_core.clone(), config.limits.peer_queue_bytes_max)
+            .skipping_commits_over(
+                limit_for_core(&config.limits, "").map(|limit| limit.commit_bytes),
+            ),
         quota: durus_port.quota.clone(),
         admission: durus_port.admission.clone(),
     }

@@ -18,10 +18,10 @@ use tokio::time::timeout;
 use super::dial::Dialer;
 use super::handover::{self, HandoverSender, InheritedProxyState, TrialRunParameters};
 use super::members::{self, LearnedMembers, MembersFile};
-use super::monitor::ProxyStatusServer;
+use super::monitor::{ProxyStatusServer, is_acceptance_of_rollback};
 use super::signals::ReloadSafeSignals;
 use super::trouble::TroubleReporter;
-use crate::config::{ConfigError, HostConfigProblem, HostSystemFiles, ProxyConfig};
+use crate::config::{ConfigError, HostConfigProblem, HostSystemFiles, ProxyConfig, memory};
 use crate::enrolment::home::EnrolmentDirectory;
 use crate::enrolment::renewal;
 use crate::net::activation::{ActivationError, SystemdListener};
@@ -88,6 +88,7 @@ struct ProxyDriver {
     unreported_metrics: UnreportedProxyMetrics,
     allows_stale_reads: bool,
     trouble_reporter: TroubleReporter,
+    learned_members: watch::Sender<LearnedMembers>,
 }
 
 impl ProxyDriver {
@@ -100,8 +101,11 @@ impl ProxyDriver {
     ) -> Result<ProxyDriver, ProxyError> {
         let trouble_reporter = TroubleReporter::new(name.clone());
         let mut proxy_core = create_proxy_core(config, name, inherited, log)?;
-        if let Some(learned) = MembersFile::for_config(config).and_then(|file| file.read(log)) {
-            proxy_core.remember(learned.origin, learned.addresses);
+        let stored =
+            MembersFile::for_config(config).and_then(|file| file.read(log)).unwrap_or_default();
+        proxy_core.remember(stored.origin.clone(), stored.addresses.clone());
+        if let Some(voters) = stored.voters.clone() {
+            proxy_core.remember_voters(voters);
         }
         let allows_stale_reads = config.max_staleness.is_some();
         let unreported_metrics = UnreportedProxyMetrics::default();
@@ -111,6 +115,7 @@ impl ProxyDriver {
             unreported_metrics,
             allows_stale_reads,
             trouble_reporter,
+            learned_members: watch::Sender::new(stored),
         })
     }
 
@@ -143,8 +148,14 @@ impl Machine for ProxyDriver {
         if self.allows_stale_reads {
             self.proxy_core.set_boot_time_us(us_since_boot());
         }
+        if matches!(&input, Input::Admin { message, .. } if is_acceptance_of_rollback(message)) {
+            self.proxy_core.accept_rollback();
+        }
         let before = out.len();
         self.proxy_core.step(now, input, out);
+        if let Some(voters) = self.proxy_core.take_changed_voters() {
+            self.learned_members.send_modify(|learned| learned.voters = voters);
+        }
         for action in &mut out[before..] {
             if let Action::LinkSend { message, .. } = action
                 && let Some(Kind::Ping(ping)) = &mut message.kind
@@ -209,6 +220,7 @@ pub fn run(mut config: ProxyConfig, exit_with_stdin: bool) -> Result<(), ProxyEr
     let wiring = ProxyResources {
         config,
         dialer,
+        learned_members: driver.learned_members.clone(),
         prints_ready_message,
         cluster_name: cluster,
         to_core,
@@ -267,6 +279,8 @@ fn create_proxy_core(
         warn!(log, "{}", text);
     }
     fit_to_open_files(&mut config.limits, &config.listeners, log);
+    memory::log_limit(&config.limits, log);
+    let memory_limit = memory::limit_for_core(&config.limits, &format!("the proxy {name}"));
     let setup = Setup {
         id: new_boot_id()?,
         name,
@@ -289,6 +303,7 @@ fn create_proxy_core(
         }
     };
     proxy.always_unenroll_on_stop();
+    proxy.set_memory_limit(memory_limit);
     if let Some(max_staleness) = config.max_staleness {
         info!(log, "local reads are on: clients may see commits made elsewhere with a delay";
             "max_staleness" => %humantime::format_duration(max_staleness));
@@ -328,6 +343,7 @@ fn load_transport_security(
 struct ProxyResources {
     config: ProxyConfig,
     dialer: Arc<Dialer>,
+    learned_members: watch::Sender<LearnedMembers>,
     /// `join` has set this proxy up, so the proxy prints a line when it is ready.
     prints_ready_message: bool,
     cluster_name: String,
@@ -387,7 +403,8 @@ impl ProxyResources {
         let reload_handover = HandoverSender::new(&config, port.clone(), sockets);
         let monitor = ProxyStatusServer::new(gateway.clone(), dialer.clone(), port.clone(), names);
         let failed = |source| ServeError::Start { what: "to listen for `proxy status`", source };
-        monitor.listen(new_boot_id()?, reload_handover.clone()).map_err(failed)?;
+        let home = config.tls.as_ref().and_then(EnrolmentDirectory::containing_cert_files);
+        monitor.listen(new_boot_id()?, home, reload_handover.clone()).map_err(failed)?;
         if self.prints_ready_message {
             tokio::spawn(monitor.clone().print_when_ready(cluster_name.clone()));
         }
@@ -397,7 +414,7 @@ impl ProxyResources {
             let pages = monitor.http_router();
             tokio::spawn(server::serve_http_pages(pages, http, drain_signal.clone(), log.clone()));
         }
-        let learned_members_sender = connect_to_nodes(config, dialer, &links, &log);
+        connect_to_nodes(config, self.learned_members.subscribe(), dialer, &links, &log);
         let mut listener_tasks = JoinSet::new();
         for (bound, rules) in bound {
             let own = inherited.clients.extract_if(.., |(listener, _)| *listener == bound.name);
@@ -414,7 +431,7 @@ impl ProxyResources {
         Ok(ProxyActionDispatcher {
             client_replies,
             node_outbox: Outbox::new(links),
-            learned_members_sender,
+            learned_members_sender: self.learned_members,
             admin_gateway: gateway,
             listener_tasks,
             reload_handover,
@@ -423,22 +440,21 @@ impl ProxyResources {
     }
 }
 
-/// Keeps links to the configured nodes, and to the learned ones that are sent to the returned channel.
+/// Keeps links to the configured nodes, and to the learned ones in `news`.
 fn connect_to_nodes(
     config: ProxyConfig,
+    news: watch::Receiver<LearnedMembers>,
     dialer: Arc<Dialer>,
     links: &ProxyLinks,
     log: &Logger,
-) -> watch::Sender<LearnedMembers> {
+) {
     for address in &config.nodes {
         tokio::spawn(dialer.clone().keep_connected_to_node(address.clone(), links.clone()));
     }
-    let (sender, news) = watch::channel(LearnedMembers::default());
     if let Some(file) = MembersFile::for_config(&config) {
         tokio::spawn(file.save_on_each_change(news.clone(), log.clone()));
     }
     tokio::spawn(members::sync_links_with_learned(news, dialer, links.clone()));
-    sender
 }
 
 enum RunLoopExit {
@@ -466,11 +482,14 @@ impl ActionSink<RunLoopExit> for ProxyActionDispatcher {
             Action::ClientClose { conn, reason, limit } => {
                 self.client_replies.close(conn, CloseCause { reason, limit })
             }
-            Action::LinkSend { link, message } => self.node_outbox.send(link, &message),
+            Action::LinkSend { link, message } => self.node_outbox.send_to_node(link, message),
             Action::LinkClose { link, reason } => self.node_outbox.close(link, reason),
             Action::Connect { members, origin, .. } => {
                 let addresses = members.into_iter().map(|member| member.peer).collect();
-                self.learned_members_sender.send_replace(LearnedMembers { origin, addresses });
+                self.learned_members_sender.send_modify(|learned| {
+                    learned.origin = origin;
+                    learned.addresses = addresses;
+                });
             }
             Action::AdminReply { request, reply } => self.admin_gateway.answer(request, reply),
             Action::Exit { reason, .. } => {

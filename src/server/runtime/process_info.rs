@@ -1,5 +1,6 @@
 //! What the other nodes must know about this process, so that an administrator can find, stop and restart it.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use packmaster_core::admin::render::secrets::redact_set_argument;
@@ -43,8 +44,17 @@ pub(crate) fn describe_this_process(
         formats: Some(packmaster_core::versions::formats()),
         playground_restarts: std::env::var_os(PLAYGROUND_RESTARTS).is_some(),
         imported: None,
+        memory: None,
         host_name: crate::config::HostSystemFiles::name(),
+        kernel: kernel_id().unwrap_or(0),
+        network: std::fs::metadata("/proc/self/ns/net").map_or(0, |namespace| namespace.ino()),
     }
+}
+
+/// A part of the random id that the kernel has drawn at its boot. The containers of one machine share it.
+fn kernel_id() -> Option<u64> {
+    let uuid = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+    u64::from_str_radix(uuid.trim().rsplit('-').next()?, 16).ok()
 }
 
 /// Names the packaged unit by its alias, if it has one. Advice with that name cannot stop the node of another host.
@@ -74,7 +84,9 @@ fn detect_container() -> Option<Container> {
     let inits = ["docker-init", "tini", "catatonit", "podman-init", "dumb-init"];
     let has_init = getppid().is_some_and(|parent| parent.is_init())
         && inits.contains(&read("/proc/1/comm").trim());
-    if !getpid().is_init() && !has_init {
+    // The containers of a pod may share their processes. The parent is then outside of the namespace.
+    let is_in_shared_pod = getppid().is_none() && read("/proc/1/comm").trim() == "pause";
+    if !getpid().is_init() && !has_init && !is_in_shared_pod {
         return None;
     }
     let manager = if std::env::var_os("KUBERNETES_SERVICE_HOST").is_some() {

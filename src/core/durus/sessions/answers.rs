@@ -206,6 +206,7 @@ impl Sessions {
         milestones::record_milestone(Milestone::Answered(command, since));
         self.session_by_request_id.remove(&commit.request_id);
         self.pending_commit_bytes -= commit.data_bytes;
+        self.release_room(conn, out);
         let session = self.sessions.get_mut(&conn).expect("a commit has a session");
         session.restart_input_timeout(now);
         session.contention.record_commit_duration(now.since_ms(session.waiting_since));

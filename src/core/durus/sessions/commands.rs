@@ -12,6 +12,7 @@ use super::session::{
     CommandAwaitingSeq, CommandToRepeat, CommitInFlight, WaitState, WorkBudgetUsed,
 };
 use super::{CommittedSeqWaiter, Sessions, open_session_mut};
+use crate::durus::Limits;
 use crate::durus::requests::{ForwardedCommit, RequestToMaster};
 use crate::durus::turns::is_thread_marker;
 use crate::durus::wire::{self, Command};
@@ -83,7 +84,7 @@ impl Sessions {
         self.close_if_input_ended(conn, out);
     }
 
-    fn end_work_share(&mut self, conn: ConnId, out: &mut Vec<SessionAction>) {
+    pub(super) fn end_work_share(&mut self, conn: ConnId, out: &mut Vec<SessionAction>) {
         let Some(session) = open_session_mut(&mut self.sessions, conn) else { return };
         session.work_budget_used = WorkBudgetUsed::default();
         if session.draining.is_none() && session.must_pause_for_output(&self.limits) {
@@ -95,8 +96,9 @@ impl Sessions {
             session.is_queued_for_work = true;
             self.work_queue.push_back(conn);
         }
-        let unread =
-            session.awaits_work_share_or_disk() && session.buffer.len() > PIPELINED_INPUT_BYTES_MAX;
+        let unread = session.awaits_room
+            || (session.awaits_work_share_or_disk()
+                && session.buffer.len() > PIPELINED_INPUT_BYTES_MAX);
         if unread != session.is_reading_paused {
             session.is_reading_paused = unread;
             out.push(SessionAction::Read { conn, is_enabled: !unread });
@@ -135,9 +137,7 @@ impl Sessions {
         }
         let limits = session.listener_policy.effective_limits(&self.limits);
         if session.commit_base_seq.is_some() {
-            let Some(data) = wire::take_commit_data(&mut session.buffer, &limits)? else {
-                return Ok(false);
-            };
+            let Some(data) = self.take_commit_data(conn, &limits, now)? else { return Ok(false) };
             self.on_commit_data(conn, data, now, view, out)?;
             return Ok(true);
         }
@@ -165,6 +165,33 @@ impl Sessions {
                 Ok(false)
             }
         }
+    }
+
+    fn take_commit_data(
+        &mut self,
+        conn: ConnId,
+        limits: &Limits,
+        now: Now,
+    ) -> Result<Option<Bytes>, CloseReason> {
+        let Some(bytes) = wire::announced_commit_bytes(&self.sessions[&conn].buffer) else {
+            return Ok(None);
+        };
+        if self.admission.is_limit_of_memory(limits) {
+            self.admission.check_size(bytes, 0)?;
+        }
+        if bytes <= limits.transaction_bytes_max && !self.take_room_for_commit(conn, bytes, now) {
+            return Ok(None);
+        }
+        let buffer = &mut self.sessions.get_mut(&conn).expect("an open session").buffer;
+        let data = wire::take_commit_data(buffer, limits)?;
+        // Otherwise the session would keep the memory of its longest commit.
+        if data
+            .as_ref()
+            .is_some_and(|data| data.len() > IDLE_INPUT_BUFFER_BYTES_MAX.max(buffer.len()))
+        {
+            *buffer = BytesMut::from(&buffer[..]);
+        }
+        Ok(data)
     }
 
     fn execute_command(
@@ -488,8 +515,9 @@ impl Sessions {
             self.outcomes.current_period_mut(now).conflicts += 1;
             return Ok(());
         }
-        let records = Arc::new(wire::split_records(&data, &self.limits)?);
         let bytes = data.len() as u64;
+        self.admission.check_size(bytes, wire::count_records(&data))?;
+        let records = Arc::new(wire::split_records(&data, &self.limits)?);
         let pending = self.pending_commit_bytes;
         let limit = self.limits.commits_waiting_bytes_max;
         if pending + bytes > limit {
@@ -556,6 +584,7 @@ impl Sessions {
             read_set,
             claimed: Vec::new(),
             client_thread: session.thread,
+            form: Default::default(),
         };
         let ask = RequestToMaster::Commit(Arc::new(forwarded));
         out.push(SessionAction::Ask { id: commit.request_id, ask });

@@ -200,6 +200,8 @@ pub(in crate::durus) struct Session {
     pub draining: Option<u64>,
     /// Work in the present share; empty between shares.
     pub work_budget_used: WorkBudgetUsed,
+    /// The length of a commit has arrived, and its data is not read before there is memory for it (`admission`).
+    pub awaits_room: bool,
     /// The shell was asked not to read from the client for now.
     pub is_reading_paused: bool,
     /// The session is in `Sessions::work_queue`.

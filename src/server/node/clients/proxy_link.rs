@@ -25,7 +25,8 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::net::bind::{AcceptedStream, ClientSocket};
-use crate::net::frame::{self, FrameError, FrameParseOutcome, FrameReader};
+use crate::net::commit_frames::{DraftFrame, OversizedCommitSkipper, take_frame};
+use crate::net::frame::{self, FrameError, FrameReader};
 use crate::runtime::pulse_clock::until_next_pulse;
 use crate::runtime::reactor::{self, InputSender, ReadStatus, SocketInputSource};
 use crate::security::{MaybeTlsStream, TlsRecordCodec};
@@ -48,6 +49,7 @@ pub struct ProxyLinks {
     last_link_id: Arc<AtomicU64>,
     to_core: InputSender,
     unsent_bytes_max: usize,
+    skipper: OversizedCommitSkipper,
     last_rounds: Arc<Mutex<LastRounds>>,
 }
 
@@ -73,7 +75,7 @@ struct Link {
 
 /// Bytes that wait for a link's writing task. `is_encrypted` means that they need no further encryption.
 struct QueuedBytes {
-    bytes: Bytes,
+    chunks: Box<dyn Iterator<Item = Bytes> + Send>,
     is_encrypted: bool,
 }
 
@@ -94,11 +96,17 @@ impl ProxyLinks {
             last_link_id: Arc::default(),
             to_core,
             unsent_bytes_max,
+            skipper: OversizedCommitSkipper::new(None),
             last_rounds: Arc::new(Mutex::new(LastRounds {
                 any: Instant::now(),
                 with_work: Instant::now(),
             })),
         }
+    }
+
+    /// For a node with a memory limit.
+    pub(crate) fn skipping_commits_over(self, bytes: Option<u64>) -> ProxyLinks {
+        ProxyLinks { skipper: OversizedCommitSkipper::new(bytes), ..self }
     }
 
     /// Carries messages between the connection and the core. Returns why the link ended.
@@ -133,7 +141,13 @@ impl ProxyLinks {
         lock(&self.open_links).insert(id, link.clone());
         let _entered = CloseGuard(self, id);
         self.to_core.put(Input::LinkOpened { link: id, peer: peer.to_owned(), is_local });
-        let read_half = ReadHalf { link_id: id, link: link.clone(), partial_frame, version };
+        let read_half = ReadHalf {
+            link_id: id,
+            link: link.clone(),
+            partial_frame,
+            version,
+            skipper: self.skipper,
+        };
         let _attached = self.to_core.attach(Box::new(read_half));
         tokio::select! {
             Some(why) = ended.recv() => Ok(why),
@@ -193,17 +207,29 @@ impl Link {
         }
         if !bytes.is_empty() {
             self.unsent_bytes.fetch_add(bytes.len(), Ordering::AcqRel);
+            let next_chunk = move || {
+                (!bytes.is_empty()).then(|| bytes.split_to(bytes.len().min(WRITE_CHUNK_BYTES)))
+            };
             // Fails only if the task is ending.
-            let _ = unsent.send(QueuedBytes { bytes, is_encrypted });
+            let _ = unsent.send(QueuedBytes {
+                chunks: Box::new(std::iter::from_fn(next_chunk)),
+                is_encrypted,
+            });
         }
         Ok(())
     }
 
+    /// The next `send` checks the length of the queue.
+    fn queue_draft(&self, frame: DraftFrame) {
+        let unsent = lock(&self.write_queue);
+        self.unsent_bytes.fetch_add(frame.unsent_bytes, Ordering::AcqRel);
+        let _ = unsent.send(QueuedBytes { chunks: Box::new(frame), is_encrypted: false });
+    }
+
     async fn write_queued(&self, mut queued: UnboundedReceiver<QueuedBytes>) -> io::Result<()> {
-        while let Some(QueuedBytes { mut bytes, is_encrypted }) = queued.recv().await {
-            while !bytes.is_empty() {
-                let len = bytes.len().min(WRITE_CHUNK_BYTES);
-                let piece = bytes.split_to(len);
+        while let Some(QueuedBytes { chunks, is_encrypted }) = queued.recv().await {
+            for piece in chunks {
+                let len = piece.len();
                 let mut piece = if is_encrypted { piece } else { self.encrypt_if_tls(piece)? };
                 while !piece.is_empty() {
                     piece.advance(self.stream.write(&piece).await?);
@@ -238,6 +264,17 @@ impl Outbox {
         frame::encode(message, self.pending_frames_by_link.entry(link).or_default());
     }
 
+    /// Like `send`, but does not copy a long commit.
+    pub(crate) fn send_to_node(&mut self, link: LinkId, mut message: Box<LinkMessage>) {
+        let Some(frame) = DraftFrame::take_from(&mut *message) else {
+            return self.send(link, &message);
+        };
+        self.flush();
+        if let Some(link) = lock(&self.links.open_links).get(&link) {
+            link.queue_draft(frame);
+        }
+    }
+
     /// Closes the link at once. Later messages must not arrive, since earlier ones may be lost.
     pub fn close(&self, link: LinkId, why: impl ToString) {
         if let Some(link) = lock(&self.links.open_links).remove(&link) {
@@ -270,6 +307,7 @@ struct ReadHalf {
     link_id: LinkId,
     link: Arc<Link>,
     partial_frame: BytesMut,
+    skipper: OversizedCommitSkipper,
 }
 
 impl ReadHalf {
@@ -287,11 +325,11 @@ impl ReadHalf {
             Some(records) => lock(records).open(bytes, &mut self.partial_frame)?,
         }
         let max = frame::bytes_max(Lane::Requests);
-        while let FrameParseOutcome::Frame(frame) = frame::take(&mut self.partial_frame, max)? {
-            // Otherwise the link would keep the memory of its longest message.
-            if frame.len() > 16 * WRITE_CHUNK_BYTES {
-                self.partial_frame = BytesMut::from(&self.partial_frame[..]);
+        loop {
+            while let Some(announcement) = self.skipper.skip(&mut self.partial_frame) {
+                out.push(Input::Link { link, message: announcement.into() });
             }
+            let Some(frame) = take_frame(&mut self.partial_frame, max)? else { break };
             let mut message: Box<LinkMessage> = frame::decode("message of a link", frame)?;
             if let Some(Kind::Follow(follow)) = &mut message.kind {
                 follow.version.clone_from(&self.version);

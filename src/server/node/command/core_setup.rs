@@ -18,10 +18,10 @@ use packmaster_proto::control;
 use slog::{Logger, info};
 
 use super::NodeError;
-use crate::config::Config;
+use crate::config::{Config, memory};
 use crate::disk::HashBehind;
+use crate::enrolment::creation_mark;
 use crate::enrolment::home::EnrolmentDirectory;
-use crate::node::datadir::creation_mark;
 use crate::node::datadir::identity::{self, IdentityError, mark_first_start_complete, new_boot_id};
 use crate::node::datadir::prepare::{PrepareError, PreparedDataDirectory, lock, prepare_locked};
 use crate::node::datadir::salvage::ChecksumFileBackup;
@@ -129,7 +129,11 @@ fn build_core_setup(
         cluster: config.cluster.clone(),
         version: env!("CARGO_PKG_VERSION").into(),
         command_level: packmaster_core::control::COMMAND_LEVEL,
-        process: control::Process { imported: imported.clone(), ..process.clone() },
+        process: control::Process {
+            imported: imported.clone(),
+            memory: memory::limit_for_core(&config.limits, &config.me().name).map(Box::new),
+            ..process.clone()
+        },
         members: founders.iter().map(member).collect(),
         me: address_book::member_to_protobuf(config.me()),
         timing: timing_with_defaults(&config.timing),

@@ -44,6 +44,7 @@ use tokio::time::timeout;
 use super::address_book::AddressBook;
 use super::hello::OwnIdentity;
 use crate::config::Member;
+use crate::net::commit_frames::DraftFrame;
 use crate::net::connection::{Connection, UnsentBytes};
 use crate::net::frame;
 use crate::net::route::{ConnectFailure, PeerConnector};
@@ -140,6 +141,7 @@ struct QueuedMessage {
 
 enum QueuedPayload {
     Message(Box<PeerMessage>),
+    Draft(DraftFrame),
     /// Encoded messages.
     Frames(Bytes),
     /// The rest of messages that this connection has not accepted. It may begin in the middle of a message, so it must
@@ -312,12 +314,17 @@ impl Links {
 }
 
 impl LinkSender {
-    fn send(&mut self, message: PeerMessage) {
+    fn send(&mut self, mut message: PeerMessage) {
         if !self.shared_state.is_accepting_messages.load(Ordering::Acquire) {
             return;
         }
-        let bytes = message.encoded_len();
         let era = self.shared_state.queue_version.load(Ordering::Acquire);
+        if let Some(frame) = DraftFrame::take_from(&mut message) {
+            self.flush();
+            let bytes = frame.unsent_bytes;
+            return self.enqueue(QueuedPayload::Draft(frame), bytes, era);
+        }
+        let bytes = message.encoded_len();
         if self.lane == Lane::Bulk || bytes > DIRECT_WRITE_BYTES_MAX {
             self.flush();
             return self.enqueue(QueuedPayload::Message(Box::new(message)), bytes, era);
@@ -480,6 +487,13 @@ async fn write_queued(
             if is_due {
                 match next.payload {
                     QueuedPayload::Message(message) => frame::encode(&*message, &mut out),
+                    QueuedPayload::Draft(frame) => {
+                        for chunk in [out.split().freeze()].into_iter().chain(frame) {
+                            if let Err(error) = line.send(&chunk).await {
+                                return LinkEnd::Lost(error.to_string());
+                            }
+                        }
+                    }
                     QueuedPayload::Frames(frames) => out.extend_from_slice(&frames),
                     QueuedPayload::Rest(_, rest) => {
                         // The queue was empty when this remainder was left over, so it comes first.

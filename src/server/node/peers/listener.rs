@@ -241,7 +241,8 @@ async fn authenticate_and_dispatch(
         Ok(PeerKind::Proxy) if counted.is_none() => {
             Some("this node has reached limits.clients_max".to_owned())
         }
-        Ok(PeerKind::Admin | PeerKind::Proxy) => None,
+        Ok(PeerKind::Proxy) => port.gateway.enrolment().and_then(|own| own.refusal_of_copy()),
+        Ok(PeerKind::Admin) => None,
         Ok(PeerKind::Peer { node, disk_uuid, .. }) => {
             reason_to_reject_member(port, (*node, *disk_uuid), &hello, from, identity.is_some())
         }

@@ -68,6 +68,7 @@ fn commit(records: Vec<(Oid, Bytes)>) -> ForwardedCommit {
         read_set: None,
         claimed: Vec::new(),
         client_thread: None,
+        form: Default::default(),
     }
 }
 

@@ -16,8 +16,8 @@ use crate::control::State;
 use crate::durus::{self, CommitChecker, ReadError, SessionAction, UncommittedTail};
 use crate::node::handlers::clients::DurusClientHandler;
 use crate::node::state::{
-    Action, Context, DamagedBlockTable, HandlerResult, Input, local_file, members, peers, stop,
-    voter,
+    Act, Action, Context, DamagedBlockTable, HandlerResult, Input, local_file, members, memory,
+    peers, stop, voter,
 };
 use crate::replication::requests::{ReplyEnvelope, RequestEnvelope, put_still_cached};
 use crate::replication::wire;
@@ -117,7 +117,7 @@ impl DurusClientHandler {
 
     /// Rejects the clients in the startup queue if this node is quarantined.
     pub fn reject_queued_if_node_unfit(&mut self, cx: &mut Context) {
-        if cx.voter.quarantine().is_some() || members::is_witness(cx) {
+        if !voter::may(Act::Serve, cx) || members::is_witness(cx) {
             for input in self.startup_queue.take_inputs() {
                 reject_new_client(input, cx);
             }
@@ -207,7 +207,9 @@ impl DurusClientHandler {
         if reply.boot != cx.setup.boot.0 || !is_current {
             return Ok(());
         }
-        self.master_requests.on_registered(Epoch(reply.epoch));
+        let mut actions = Vec::new();
+        self.master_requests.on_registered(&reply, &mut self.sessions, &mut actions);
+        self.perform_session_actions(actions, cx);
         let revoked: Vec<_> = reply.revoked.into_iter().map(wire::pool).collect();
         self.call_sessions(cx, |sessions, _, actions| sessions.revoke(&revoked, actions));
         Ok(())
@@ -245,7 +247,7 @@ impl DurusClientHandler {
         if let Input::ClientClosed { conn } = input {
             self.sessions.set_client_name(conn, None);
         }
-        if !self.is_serving && (cx.voter.quarantine().is_some() || members::is_witness(cx)) {
+        if !self.is_serving && (!voter::may(Act::Serve, cx) || members::is_witness(cx)) {
             return reject_new_client(input, cx);
         }
         if !self.is_serving {
@@ -274,7 +276,7 @@ impl DurusClientHandler {
             return self.end_closed_held_sessions(before, cx);
         }
         match input {
-            Input::ClientOpened { .. } if cx.voter.quarantine().is_some() => {
+            Input::ClientOpened { .. } if !voter::may(Act::Serve, cx) => {
                 reject_new_client(input, cx)
             }
             Input::ClientOpened { conn, access } => self.on_client_opened(conn, access, cx),
@@ -305,6 +307,7 @@ impl DurusClientHandler {
                 .with_client_names_of(&self.sessions)
                 .with_invalidations_per_share(cx.setup.invalidations_at_once)
                 .with_large_commit_threshold(cx.setup.large_commit_bytes);
+            self.sessions.set_own_memory_limit(cx.setup.process.memory.as_deref().cloned());
             // The new sessions begin again with the first request number, which an open request could have.
             assert!(self.master_requests.is_empty(), "there are requests without a session");
         } else {
@@ -367,6 +370,10 @@ impl DurusClientHandler {
     pub fn poll_sessions_and_requests(&mut self, cx: &mut Context) {
         self.reject_queued_if_node_unfit(cx);
         self.answer_top_when_sampled(cx);
+        self.sessions.set_cluster_memory_limit(cx.memory.lowest_limit());
+        if let Some(commit) = self.sessions.take_oversized_commit() {
+            memory::note_oversized(commit, cx);
+        }
         let before = cx.actions.len();
         self.startup_queue.close_timed_out_clients(&cx.setup.limits, cx.now, &mut cx.actions);
         self.end_closed_held_sessions(before, cx);

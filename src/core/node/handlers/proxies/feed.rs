@@ -14,8 +14,8 @@ use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use super::pieces::{LongRecord, LongRecordSender, NextRecordPart};
-use super::proof::chain_at;
 use crate::durus::{OIDS_PER_WORK_SHARE, ReadError};
+use crate::node::state::local_file::chain_at;
 use crate::node::state::{Action, Context, HandlerResult, LOADED_WINDOW_BYTES, LOADS_MAX, refuse};
 use crate::replication::requests::encode_oid_set;
 use crate::replication::wire::put_chain;
@@ -257,7 +257,9 @@ impl ProxyFeedSender {
                             unsent_data,
                             sent_bytes: 0,
                         };
-                        return self.long_records.enqueue_record(long);
+                        return self
+                            .long_records
+                            .enqueue_record(long, cx.setup.process.memory.as_deref());
                     }
                 }
                 Ok(record) => {

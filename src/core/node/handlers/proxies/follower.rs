@@ -12,7 +12,9 @@ use serde::{Deserialize, Serialize};
 use super::feed::{self, LastGenerationFlip, ProxyFeedSender};
 use super::proof::{PositionVerdict, ProxyClaimedPosition};
 use crate::durus::{Limits, MasterAnswer, RequestToMaster};
-use crate::node::state::{Action, Context, HandlerResult, peers, refuse, voter};
+use crate::node::state::{
+    Action, Context, HandlerResult, loss_signs, memory, peers, refuse, voter,
+};
 use crate::replication::requests::{self, ReplyEnvelope, RequestEnvelope};
 use crate::types::{BootId, CommitId, ConnId, LinkId, Seq};
 
@@ -160,6 +162,7 @@ impl FollowingProxy {
                 self.feed.begin_with_gap(self.oldest_valid_commit_base);
             }
             PositionVerdict::Lost => {
+                loss_signs::note_loss_seen_by_proxy(self.proxy_id, cx);
                 slog::warn!(cx.log, "a proxy has seen a transaction that this cluster does not have: the proxy's \
                     clients are disconnected. Were the disks put back to an earlier state?";
                         "proxy" => &self.name, "seq" => claim.seq.0);
@@ -224,13 +227,21 @@ impl FollowingProxy {
         Ok(())
     }
 
-    fn why_commit_is_refused(&self, ask: &RequestToMaster, cx: &Context) -> Option<String> {
+    fn why_commit_is_refused(&self, ask: &RequestToMaster, cx: &mut Context) -> Option<String> {
         // An earlier copy of the commit may have been stored, so this is not a conflict.
         if let RequestToMaster::Commit(commit) = ask
             && commit.client_synced_seq < self.oldest_valid_commit_base
         {
             let base = commit.client_synced_seq;
             return Some(format!("outcome unknown: based on {base}, which the proxy cannot prove"));
+        }
+        let (bytes, objects) = match ask {
+            RequestToMaster::Commit(commit) => (commit.bytes(), commit.records.len()),
+            RequestToMaster::CommitAgain { announced, .. } => (announced.bytes, 0),
+            _ => return None,
+        };
+        if let Some(why) = memory::refuse_if_oversized(bytes, objects, cx) {
+            return Some(why);
         }
         let key = exceeded_limit_name(ask, &cx.setup.limits)?;
         Some(format!("the commit exceeds limits.{key} of node {}", cx.setup.me.name))

@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use packmaster_proto::control::MemoryLimit;
 use packmaster_proto::proxy as pb;
 use serde::{Deserialize, Serialize};
 
@@ -61,9 +62,10 @@ impl LongRecordSender {
         self.piece_bytes.is_some_and(|bytes| record.len() > bytes)
     }
 
-    pub fn enqueue_record(&mut self, long: LongRecord) {
+    pub fn enqueue_record(&mut self, long: LongRecord, memory: Option<&MemoryLimit>) {
         let held: usize = self.buffered_records.iter().map(|long| long.unsent_data.len()).sum();
-        if held < BUFFERED_PIECES_MAX * self.piece_bytes.unwrap_or_default() {
+        let has_memory = memory.is_none_or(|limit| held as u64 <= limit.commit_bytes / 4);
+        if has_memory && held < BUFFERED_PIECES_MAX * self.piece_bytes.unwrap_or_default() {
             self.buffered_records.push_back(long)
         } else {
             self.postponed_loads.push_back(long.load)

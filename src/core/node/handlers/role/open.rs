@@ -7,6 +7,7 @@
 //! `commits` for the way of a commit, and `register` for registrations.
 
 pub(super) mod acknowledged;
+mod announced;
 pub(super) mod asker;
 mod commits;
 pub(super) mod full_disks;
@@ -51,6 +52,7 @@ pub struct OpenMaster {
     oids: OidAllocator,
     syncs: SyncConfirmer,
     answers: CommitAnswers,
+    announced: announced::AnnouncedCommits,
     held: HeldCommits,
     handover: HandoverCommitHold,
     /// The large commit that is being built. Other commits wait for it.
@@ -74,6 +76,7 @@ impl OpenMaster {
             oids: OidAllocator::new(oid_pool, cx.now),
             syncs: SyncConfirmer::new(cx.setup.id, voters),
             answers: CommitAnswers::default(),
+            announced: Default::default(),
             held: HeldCommits::default(),
             handover: HandoverCommitHold::default(),
             large_commit: None,
@@ -112,12 +115,13 @@ impl OpenMaster {
                 self.held.answer_still_held(asker, cx)
             }
             Request::Commit(commit) => {
+                self.announced.on_arrived(&asker);
                 if check_commit_plausible(&asker, &commit, cx) {
                     return self.on_commit(asker, commit, cx);
                 }
             }
-            Request::CommitAgain { commit_id, full_send_count } => {
-                self.on_outcome_query(asker, commit_id, full_send_count, cx)
+            Request::CommitAgain { commit_id, full_send_count, announced } => {
+                self.on_outcome_query(asker, commit_id, full_send_count, announced, cx)
             }
             Request::NewOids { session, count } => self.oids.on_request(asker, session, count, cx),
             Request::Sync => self.syncs.on_sync(asker),
@@ -148,6 +152,7 @@ impl OpenMaster {
             Request::FreeSession { session } => {
                 let session = asker.session_key(session);
                 self.oids.pool_mut().free_session_oids(session);
+                self.announced.on_session_ended(session);
                 self.root_creation_arbiter.forget_session(session);
                 self.held.end_turn(&asker, session.conn_number);
                 send_answer(asker, MasterAnswer::Done, cx);
@@ -225,6 +230,7 @@ impl OpenMaster {
         self.syncs.poll(&self.replicator, cx);
         self.poll_commits_without_space(cx);
         self.poll_held_commits_and_turns(cx);
+        self.poll_announced_commits(cx);
         self.answer_first_root_waiters(cx);
         self.replicator.send_appends_to_slaves(cx);
     }

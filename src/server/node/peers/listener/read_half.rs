@@ -12,7 +12,8 @@ use packmaster_proto::control::{Keepalive, Lane, PeerMessage};
 use tokio::sync::oneshot;
 
 use super::{PeerPortContext, ProtocolError};
-use crate::net::frame::{self, FrameError, FrameParseOutcome, FrameReader};
+use crate::net::commit_frames::take_frame;
+use crate::net::frame::{self, FrameError, FrameReader};
 use crate::runtime::reactor::{self, ReadStatus, SocketInputSource};
 use crate::security::{MaybeTlsStream, TlsRecordCodec};
 
@@ -76,7 +77,7 @@ impl ReadHalf {
     fn decode_complete_frames(&mut self, out: &mut Vec<Input>) -> Result<(), ProtocolError> {
         let MessageSource { node, disk_uuid, lane } = self.message_source;
         let max = frame::bytes_max(lane);
-        while let FrameParseOutcome::Frame(frame) = frame::take(&mut self.partial_frame, max)? {
+        while let Some(frame) = take_frame(&mut self.partial_frame, max)? {
             let message: PeerMessage = frame::decode("peer message", frame)?;
             if message.kind.is_none() {
                 return Err(ProtocolError::UnknownKind);

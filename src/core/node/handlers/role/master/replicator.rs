@@ -5,19 +5,20 @@ pub mod missed;
 mod stream;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use bytes::Bytes;
 use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
 
+use crate::durus::ForwardedCommit;
 use crate::node::state::{Context, HandlerResult, local_file, members, refuse};
 use crate::replication::follower::{AppendAck, FollowerProgress};
 use crate::replication::points::find_newest_common_point;
 use crate::replication::quorum::QuorumAckTracker;
 use crate::replication::wire;
-use crate::shelf::{self, TransactionKind, TxBuilder, TxMeta};
-use crate::types::{CommitId, Epoch, NodeId, Oid, Seq, Tip};
+use crate::shelf::{self, DraftHasher, TransactionKind, TxBuilder, TxMeta};
+use crate::types::{CommitId, Epoch, NodeId, Seq, Tip};
 
 /// The replication of an epoch that has started.
 #[derive(Serialize, Deserialize)]
@@ -29,6 +30,13 @@ pub struct Replicator {
     /// Members that are not voters follow, too, but their acknowledgements do not count.
     followers: BTreeMap<NodeId, FollowerProgress>,
     catch_up_prefetcher: missed::CatchUpPrefetcher,
+}
+
+/// A long transaction that is built and hashed, except for its chain record.
+#[derive(Serialize, Deserialize)]
+pub enum PreparedTx {
+    Copied(TxBuilder),
+    InPlace(DraftHasher),
 }
 
 /// The positions in a slave's answer, after the check of their format.
@@ -79,15 +87,17 @@ impl Replicator {
     }
 
     /// Appends a transaction of this epoch in memory and gives it to the disk. `stream` sends it to the slaves at the
-    /// same time. `builder`: the transaction, if it was already built from the same records.
+    /// same time. Without a commit, it is the epoch start.
     pub fn append_own(
         &mut self,
-        kind: TransactionKind,
-        commit_id: CommitId,
-        records: &[(Oid, Bytes)],
-        builder: Option<TxBuilder>,
+        commit: Option<Arc<ForwardedCommit>>,
+        prepared: Option<PreparedTx>,
         cx: &mut Context,
     ) {
+        let (kind, commit_id, records) = match &commit {
+            Some(commit) => (TransactionKind::Commit, commit.commit_id, &commit.records[..]),
+            None => (TransactionKind::EpochStart, CommitId::NONE, &[][..]),
+        };
         let tip = cx.file.tip();
         // The time of a transaction is never before that of the previous one.
         let time_us = if !mutant!(TimeGoesBack) {
@@ -96,9 +106,16 @@ impl Replicator {
             cx.now.wall_us
         };
         let meta = &TxMeta { kind, epoch: self.epoch, seq: tip.seq.next(), time_us, commit_id };
-        let built = match builder.filter(|builder| builder.follows(&tip.chain)) {
-            Some(builder) => builder.finish(meta),
-            None => shelf::build(&tip.chain, meta, records),
+        let built = match prepared {
+            Some(PreparedTx::Copied(builder)) if builder.follows(&tip.chain) => {
+                builder.finish(meta)
+            }
+            Some(PreparedTx::InPlace(hasher)) if hasher.follows(&tip.chain) => {
+                // Its records share the draft's memory.
+                drop(commit);
+                hasher.finish(meta)
+            }
+            _ => shelf::build(&tip.chain, meta, records),
         };
         let tx = shelf::parse(&built.bytes).expect("a transaction that was just built");
         assert!(meta.epoch >= tip.epoch, "ChainEpochMonotone: {} after {tip}", meta.epoch);

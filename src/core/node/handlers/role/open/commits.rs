@@ -11,10 +11,10 @@ use super::acknowledged::ack_limit_for_requester;
 use super::asker::{RequestKey, send_answer};
 use super::full_disks::WithoutSpace;
 use super::large_commits::{LargeCommit, needs_several_steps};
-use crate::durus::{CommitRequest, CommitVerdict, ForwardedCommit, MasterAnswer};
+use crate::durus::{Announcement, CommitRequest, CommitVerdict, ForwardedCommit, MasterAnswer};
 use crate::milestones::{self, Milestone};
-use crate::node::state::{Context, HandlerResult};
-use crate::shelf::{TransactionKind, TxBuilder};
+use crate::node::handlers::role::master::replicator::PreparedTx;
+use crate::node::state::{Context, HandlerResult, memory};
 use crate::types::{CommitId, Epoch, Seq};
 
 impl OpenMaster {
@@ -41,7 +41,7 @@ impl OpenMaster {
         &mut self,
         asker: RequestKey,
         commit: Arc<ForwardedCommit>,
-        builder: Option<TxBuilder>,
+        builder: Option<PreparedTx>,
         without_space: WithoutSpace,
         cx: &mut Context,
     ) -> HandlerResult {
@@ -78,7 +78,7 @@ impl OpenMaster {
                 return Ok(());
             }
             CommitVerdict::Accept => {
-                self.append_commit(asker, &request, builder, cx);
+                self.append_commit(asker, commit, builder, cx);
                 return Ok(());
             }
             CommitVerdict::InFlight(seq) => {
@@ -123,20 +123,24 @@ impl OpenMaster {
             let why = "it uses an oid that a restore has given back to its former object";
             return Ok(CommitVerdict::Refused(why.into()));
         }
+        if verdict == CommitVerdict::Accept
+            && let Some(why) = memory::refuse_if_oversized(commit.bytes(), commit.records.len(), cx)
+        {
+            return Ok(CommitVerdict::Refused(why));
+        }
         Ok(verdict)
     }
 
     fn append_commit(
         &mut self,
         asker: RequestKey,
-        request: &CommitRequest<'_>,
-        builder: Option<TxBuilder>,
+        commit: Arc<ForwardedCommit>,
+        builder: Option<PreparedTx>,
         cx: &mut Context,
     ) {
         self.answers.await_next_transaction(asker, cx);
-        self.oids.pool_mut().mark_stored(request.records.iter().map(|(oid, _)| *oid));
-        let CommitRequest { commit_id, records, .. } = *request;
-        self.replicator.append_own(TransactionKind::Commit, commit_id, records, builder, cx);
+        self.oids.pool_mut().mark_stored(commit.records.iter().map(|(oid, _)| *oid));
+        self.replicator.append_own(Some(commit), builder, cx);
     }
 
     /// A node asks for the outcome of a commit, giving only its id. The commit may or may not have arrived.
@@ -145,6 +149,7 @@ impl OpenMaster {
         asker: RequestKey,
         id: CommitId,
         copy: u32,
+        announced: Announcement,
         cx: &mut Context,
     ) {
         if self.answers.repeat_earlier_refusal(&asker, cx) {
@@ -158,7 +163,7 @@ impl OpenMaster {
             Some(seq) => self.answers.await_transaction(seq, asker),
             None if self.is_commit_held(&asker) => self.held.answer_still_held(asker, cx),
             // The commit did not arrive, or was in conflict. The master decides when it has the whole commit again.
-            None => send_answer(asker, MasterAnswer::SendRecords { copy }, cx),
+            None => self.announced.on_missing_commit(asker, id, copy, announced, cx),
         }
     }
 

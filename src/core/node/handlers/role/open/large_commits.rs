@@ -10,16 +10,17 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::asker::RequestKey;
-use crate::durus::ForwardedCommit;
+use crate::durus::{CommitForm, ForwardedCommit};
+use crate::node::handlers::role::master::replicator::PreparedTx;
 use crate::node::state::Context;
-use crate::shelf::TxBuilder;
+use crate::shelf::{DraftHasher, TxBuilder};
 
 /// The commit whose transaction is being built.
 #[derive(Serialize, Deserialize)]
 pub struct LargeCommit {
     asker: RequestKey,
     commit: Arc<ForwardedCommit>,
-    tx_builder: TxBuilder,
+    tx_builder: PreparedTx,
 }
 
 /// Whether the commit is too long to be built in the step in which it is appended.
@@ -29,7 +30,13 @@ pub fn needs_several_steps(commit: &ForwardedCommit, cx: &Context) -> bool {
 
 impl LargeCommit {
     pub fn new(asker: RequestKey, commit: Arc<ForwardedCommit>, cx: &Context) -> LargeCommit {
-        let tx_builder = TxBuilder::new(&cx.file.tip().chain, &commit.records);
+        let prev = &cx.file.tip().chain;
+        let tx_builder = match &commit.form {
+            CommitForm::Draft(draft) => PreparedTx::InPlace(DraftHasher::new(prev, draft.clone())),
+            CommitForm::Records | CommitForm::ToBeDrafted => {
+                PreparedTx::Copied(TxBuilder::new(prev, &commit.records))
+            }
+        };
         LargeCommit { asker, commit, tx_builder }
     }
 
@@ -39,10 +46,14 @@ impl LargeCommit {
 
     /// Returns whether this piece was the last.
     pub fn build_next_piece(&mut self, cx: &Context) -> bool {
-        self.tx_builder.add_records(&self.commit.records, cx.setup.pacing.piece_max as usize)
+        let bytes_max = cx.setup.pacing.piece_max as usize;
+        match &mut self.tx_builder {
+            PreparedTx::Copied(builder) => builder.add_records(&self.commit.records, bytes_max),
+            PreparedTx::InPlace(hasher) => hasher.hash_more(bytes_max),
+        }
     }
 
-    pub fn into_parts(self) -> (Arc<ForwardedCommit>, TxBuilder) {
+    pub fn into_parts(self) -> (Arc<ForwardedCommit>, PreparedTx) {
         (self.commit, self.tx_builder)
     }
 }

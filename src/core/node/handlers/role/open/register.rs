@@ -25,7 +25,7 @@ use crate::durus::{
     SessionHost, SessionKey,
 };
 use crate::node::handlers::role::Role;
-use crate::node::state::{Context, HandlerResult, consensus, refuse};
+use crate::node::state::{Context, HandlerResult, consensus, loss_signs, refuse};
 use crate::replication::{requests, wire};
 use crate::types::{BootId, Generation, NodeId, Oid};
 
@@ -106,6 +106,17 @@ impl Role {
     }
 }
 
+/// Whether a proxy's position lies beyond the end of this node's file.
+fn has_seen_more(enrollment: &pb::Enrollment, cx: &Context) -> bool {
+    let shelf = cx.file.shelf();
+    let generation = shelf.generation().0;
+    let tip = shelf.tip().seq.0;
+    // The epoch start that begins a generation comes after every position of an earlier generation.
+    let is_earlier = enrollment.generation < generation;
+    let is_beyond = if is_earlier { enrollment.seq >= tip } else { enrollment.seq > tip };
+    enrollment.generation > generation || enrollment.generation > 0 && is_beyond
+}
+
 impl OpenMaster {
     /// The evidence that a proxy comes from another history, if there is any.
     fn lost_history_evidence(&self, register: &pb::Register, cx: &Context) -> Option<&'static str> {
@@ -114,12 +125,7 @@ impl OpenMaster {
         }
         let enrollment = register.proxy?;
         let shelf = cx.file.shelf();
-        let generation = shelf.generation().0;
-        let tip = shelf.tip().seq.0;
-        // The epoch start that begins a generation comes after every position of an earlier generation.
-        let is_earlier = enrollment.generation < generation;
-        let is_beyond = if is_earlier { enrollment.seq >= tip } else { enrollment.seq > tip };
-        if enrollment.generation > generation || enrollment.generation > 0 && is_beyond {
+        if has_seen_more(&enrollment, cx) {
             return Some("it has seen transactions that the master does not have");
         }
         let limit = cx.control.oid_limit().max(shelf.next_free()).0;
@@ -209,6 +215,9 @@ impl OpenMaster {
                 };
                 slog::warn!(cx.log, "forgetting a proxy of another history, if this node is still master. Were \
                     the disks put back to an earlier state?"; "id" => format!("{proxy:016x}"), "why" => why);
+                if has_seen_more(&enrollment, cx) {
+                    loss_signs::note_loss_seen_by_proxy(BootId(proxy), cx);
+                }
                 CommandKind::ProxyForgotten(ProxyForgotten { proxy, enrolled })
             }
             _ => {
@@ -272,7 +281,14 @@ impl OpenMaster {
         self.registered.0.insert(holder, registered);
         let revoked =
             revoked.into_iter().map(|(session, oids)| wire::put_pool(session, oids)).collect();
-        let reply = pb::RegisterReply { epoch: self.epoch().0, boot: boot.0, revoked, enrolled };
+        let reply = pb::RegisterReply {
+            epoch: self.epoch().0,
+            boot: boot.0,
+            revoked,
+            enrolled,
+            is_epoch_planned: consensus::is_epoch_planned(self.epoch(), cx),
+            takes_drafts: true,
+        };
         cx.send(from, Kind::RegisterReply(reply));
         self.update_reusable_oids(cx);
     }

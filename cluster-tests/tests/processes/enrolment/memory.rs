@@ -1,0 +1,136 @@
+//! Nodes and a proxy in cgroups with a memory limit. The kernel kills a process that exceeds it.
+
+use cluster_tests::binary::{PREVIOUS, release};
+use cluster_tests::cgroup::MemoryCgroup;
+use cluster_tests::fixture::print;
+
+use super::hosts::{APP, Hosts, SERVE, Terminal};
+use super::right_database::{get, set};
+
+/// Allows commits of 8 MiB.
+const SMALL_MIB: u64 = 64;
+const AMPLE_MIB: u64 = 2048;
+
+/// The fields are dropped in this order.
+struct Site {
+    processes: Vec<Terminal>,
+    hosts: Hosts,
+    _groups: Vec<MemoryCgroup>,
+}
+
+/// Three nodes and a proxy, with these limits.
+fn start(mib: [u64; 4], proxy_program: &str) -> Option<Site> {
+    let groups: Result<Vec<_>, _> = mib.into_iter().map(MemoryCgroup::new).collect();
+    let groups =
+        groups.map_err(|why| print(&format!("SKIPPED: memory limits: no cgroup: {why:#}"))).ok()?;
+    let mut hosts = Hosts::new()?;
+    hosts.three_nodes_with_shipped_timing().into_iter().for_each(Terminal::stop);
+    let mut processes = Vec::new();
+    for (host, command) in [SERVE, "packmaster join", "packmaster join"].into_iter().enumerate() {
+        hosts.configure_steady(host);
+        processes.push(hosts.start(host, &groups[host].line_for(command)));
+    }
+    hosts.wait_healthy(0, 3);
+    let join =
+        hosts.type_in(0, "packmaster invite --proxy").replacen("packmaster", proxy_program, 1);
+    processes.push(hosts.start(APP, &groups[APP].line_for(&join)));
+    processes[APP].wait_for_text("Ready: ");
+    hosts.type_in(APP, &set("2972", "[type(c.root)() for _ in range(32)]"));
+    Some(Site { processes, hosts, _groups: groups })
+}
+
+/// Stock clients that each commit so many MiB at the same time, to objects of their own.
+fn commit_together(objects: &str, mib: u64) -> String {
+    format!(
+        "python -c \"import threading, durus.serialize; from concurrent.futures import ThreadPoolExecutor
+from durus.connection import Connection; from durus.client_storage import ClientStorage
+durus.serialize.WRITE_COMPRESSED_STATE_PICKLES = False
+together = threading.Barrier(len({objects}))
+def commit(number):
+    c = Connection(ClientStorage(port=2972)); c.root['v'][number]['data'] = 'x' * ({mib} << 20)
+    together.wait(); c.commit()
+list(ThreadPoolExecutor(together.parties).map(commit, {objects}))\""
+    )
+}
+
+impl Site {
+    /// What the client sees depends on whether all its data was read before the connection was closed.
+    fn check_loses_connection(&self, host: usize, mib: u64) {
+        let printed = self.hosts.refuses(host, &commit_together("[0]", mib), "in commit");
+        let errors = ["ShortRead", "ConnectionResetError", "BrokenPipeError"];
+        assert!(errors.iter().any(|error| printed.contains(error)), "{printed}");
+        assert!(!printed.contains("Conflict"), "{printed}");
+    }
+
+    fn check_is_refused(&mut self, host: usize, mib: u64, holder: &str) {
+        self.check_loses_connection(host, mib);
+        let says = format!(
+            "{mib}.0 MiB was refused: {holder} has a memory limit of 64.0 MiB, which allows 8.0 MiB"
+        );
+        self.hosts.wait_until(0, &says, |status| {
+            status.problems.iter().any(|problem| problem.text.contains(&says))
+        });
+        self.processes[host].wait_for_text(&says);
+        assert!(self.processes.iter_mut().all(Terminal::is_running));
+    }
+
+    fn check_still_serves(&mut self) {
+        self.hosts.type_in(APP, &set("2972", "'later'"));
+        (0..APP).for_each(|host| assert_eq!(self.hosts.type_in(host, &get("2972")), "later"));
+        assert!(self.processes.iter_mut().all(Terminal::is_running));
+    }
+}
+
+#[test]
+fn a_commit_must_fit_the_smallest_voter() {
+    let Some(mut site) = start([AMPLE_MIB, AMPLE_MIB, SMALL_MIB, AMPLE_MIB], "packmaster") else {
+        return;
+    };
+    site.check_is_refused(0, 9, "n3");
+    site.check_is_refused(APP, 80, "n3");
+    site.hosts.type_in(APP, &commit_together("range(10)", 7));
+    site.check_still_serves();
+}
+
+#[test]
+fn large_commits_at_all_nodes_and_the_proxy_take_turns() {
+    let Some(mut site) = start([SMALL_MIB; 4], "packmaster") else { return };
+    let hosts = &site.hosts;
+    std::thread::scope(|scope| {
+        for (host, objects) in
+            ["[0, 1]", "[2, 3]", "[4, 5]", "range(6, 12)"].into_iter().enumerate()
+        {
+            scope.spawn(move || hosts.type_in(host, &commit_together(objects, 7)));
+        }
+    });
+    site.check_still_serves();
+}
+
+#[test]
+fn the_memory_of_large_objects_is_free_again_for_a_pack() {
+    let Some(mut site) = start([SMALL_MIB; 4], "packmaster") else { return };
+    // From the second time on, the clients load large objects too.
+    for (host, objects) in
+        [(APP, "range(4)"), (0, "[0]"), (1, "[1]"), (2, "[2]"), (APP, "range(4)")]
+    {
+        site.hosts.type_in(host, &commit_together(objects, 7));
+    }
+    site.hosts.type_in(0, "packmaster ctl pack --wait");
+    site.hosts.type_in(APP, &commit_together("range(2)", 7));
+    site.check_still_serves();
+}
+
+#[test]
+#[ignore = "the long run"]
+fn long_run_a_proxy_of_the_previous_release_kills_no_node() {
+    let Some(previous) = release(PREVIOUS) else { return };
+    let Some(mut site) =
+        start([SMALL_MIB, SMALL_MIB, SMALL_MIB, AMPLE_MIB], &format!("'{}'", previous.display()))
+    else {
+        return;
+    };
+    site.check_loses_connection(APP, 80);
+    site.processes[APP].wait_for_text("has a memory limit of 64.0 MiB");
+    site.hosts.type_in(APP, &commit_together("[0]", 7));
+    site.check_still_serves();
+}
