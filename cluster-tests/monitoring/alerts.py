@@ -37,6 +37,9 @@ class Prometheus:
         self.play, self.fired, self.began = play, set(), time.time()
         self.address = f'127.0.0.1:{play.port_base + 9}'
         rules = re.sub(r'\[\d+[mh]', '[6s', re.sub(r'for: \w+', 'for: 1s', RULES))
+        # The nodes report this problem for an hour, which becomes seconds like the other times.
+        lost = 'packmaster_problem{code="transactions_lost"}'
+        rules = rules.replace(lost, f'{lost} unless {lost} offset 6s')
         (play.home / 'alerts.yml').write_text(rules.replace('> 2 * 86400', '> 2'))
         config = (DEPLOY / 'prometheus.yml').read_text().replace('15s', '1s')
         targets = json.dumps([node['http'] for node in play.nodes.values()])
@@ -100,6 +103,12 @@ def standby(play, prometheus):
     follow(play)
 
 
+def stop_proxy(proxy):
+    """A proxy that is killed does not leave the cluster, which then warns that it has none left."""
+    proxy.terminate()
+    proxy.wait()
+
+
 def kills(play, prometheus):
     play.type(f'cert proxy waiting --dir {play.home}/certs')
     play.promote('n3')
@@ -110,8 +119,9 @@ def kills(play, prometheus):
     proxy = play.spawn(BINARY, 'proxy', '--listen', play.home / 'waiting.sock', '--nodes', play.env['PACKMASTER_NODES'],
                        '--tls', play.home / 'certs/proxy-waiting', f'--set=listen.http=127.0.0.1:{play.port_base + 19}')
     prometheus.expect('Unavailable', 'Quarantined', 'ReplicaBehind', 'NodeNotInSync', 'ProxyNotReady', 'Problem')
-    proxy.kill()
     play.launch('n2')
+    play.wait_healthy()
+    stop_proxy(proxy)
 
 
 def packs(play, prometheus):
@@ -192,7 +202,9 @@ def through_proxy(play, prometheus):
     prometheus.expect('SlowCommits', meanwhile=lambda: compete(rivals[:1]))
     (play.home / 'delay').write_text('0')
     play.writing.set()
-    proxy.kill()
+    for rival in rivals:
+        rival.get_storage().close()
+    stop_proxy(proxy)
 
 
 def lost_learner(play, prometheus):

@@ -12,15 +12,18 @@ mod authority;
 mod commands;
 mod damage;
 mod lost;
+mod members;
 mod node;
 mod signs;
 mod text;
 
 pub use commands::recreate_cluster_command;
-pub(super) use lost::is_replaced_by_rescue;
 use lost::{advise_accepting_loss, advise_rescue};
+pub(super) use lost::{is_first_cluster_start, is_replaced_by_rescue};
+pub use members::address_taken_text;
+pub(super) use members::{advise_asking_another_node, advise_removal, removals_of_absent_members};
 use node::most_urgent_node_advice;
-pub(super) use signs::{TWIN_SEEN_S_MAX, advise_on_endless_pack, advise_stop_twin};
+pub(super) use signs::{advise_on_endless_pack, advise_stop_twin, shows_twin};
 
 /// A node, its host, and its process.
 #[derive(Clone, Debug, PartialEq)]
@@ -160,8 +163,13 @@ pub fn advice(view: &ClusterView, status: &Status) -> Vec<Advice> {
     let nodes = view.state.members.iter().zip(&status.nodes);
     let mut all_advice: Vec<Advice> =
         nodes.filter_map(|(member, node)| most_urgent_node_advice(view, member, node)).collect();
+    // A node that comes back may make these needless, or safer.
+    all_advice.sort_by_key(|advice| {
+        matches!(advice, Advice::ReplaceDisk { .. } | Advice::PutDirectoryBack { .. })
+    });
     damage::add_damage_advice(view, &mut all_advice);
-    if !status.durability_now.waits_for.is_empty() && !view.is_master_stalled() {
+    let may_continue = view.raft_leader.is_some() && !view.is_master_stalled();
+    if !status.durability_now.waits_for.is_empty() && may_continue {
         all_advice.push(Advice::GoOnWithMajority { away: status.durability_now.awaited() });
     }
     if status.verdict == Verdict::Unavailable {
@@ -191,11 +199,17 @@ pub fn advice(view: &ClusterView, status: &Status) -> Vec<Advice> {
     authority::add_own_ca_advice(view, status, &mut all_advice);
     all_advice.extend(advise_higher_priority_master(view, status));
     let may_be_added = |newcomer: &&Member| {
-        !was_removed(view, &newcomer.name) && !lost::is_copy_of_grown_cluster(view)
+        !view.state.members.iter().any(|member| member.peer.eq_ignore_ascii_case(&newcomer.peer))
+            && !was_removed(view, &newcomer.name)
+            && !lost::is_copy_of_grown_cluster(view)
+            && !view.has_outdated_members()
     };
     for newcomer in view.newcomers.iter().filter(may_be_added) {
         let Member { name, peer, .. } = newcomer.clone();
         all_advice.push(Advice::AddMember { name, peer });
+    }
+    if super::status::exclusion::of_answering_node(view).is_some() {
+        members::keep_advice_about_own_node(view, &mut all_advice);
     }
     all_advice
 }

@@ -51,9 +51,10 @@ pub fn handler_of(request: &AdminRequest) -> AdminHandlerKind {
         Verb::Record(_) | Verb::NodeConfig(_) => AdminHandlerKind::Recorder,
         Verb::Verify(_) => AdminHandlerKind::Scrub,
         Verb::Restore(restore) if restore.release => AdminHandlerKind::WayBack,
-        Verb::ArchiveTurn(_) | Verb::NoteBackup(_) | Verb::NoteRefusedBackup(_) => {
-            AdminHandlerKind::Archive
-        }
+        Verb::ArchiveTurn(_)
+        | Verb::NoteBackup(_)
+        | Verb::NoteRefusedBackup(_)
+        | Verb::TakeBackArchive(_) => AdminHandlerKind::Archive,
         Verb::Top(top) => AdminHandlerKind::Top { for_ms: top.for_ms },
         Verb::ListFiles(_) | Verb::ReadFile(_) | Verb::HashFile(_) | Verb::WaitFiles(_) => {
             AdminHandlerKind::Copies

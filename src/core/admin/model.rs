@@ -8,6 +8,7 @@ use super::listings::generations::RetainedFiles;
 use super::status::durability::DurabilityStatus;
 use crate::next_step::NextStep;
 
+mod claims;
 mod integrity;
 mod node;
 mod pack;
@@ -15,6 +16,7 @@ mod rebase;
 pub mod sentences;
 pub mod words;
 
+pub use claims::{Certainty, Claims, DataSafety, Exclusion, Grounds};
 pub use integrity::{
     CorruptionStatus, DamageExaminationStatus, MissingFilesStatus, ScrubStatus, UnrepairedBlocks,
     VerifiedPosition,
@@ -122,6 +124,10 @@ pub struct StatusReport {
     pub proxy_versions: Vec<super::status::proxies::ProxyVersion>,
     /// Whether a master serves, and its file has no object. Only in the master's own answer is that up to date.
     pub database_empty: bool,
+    /// What the answering node can prove. The verdict and all sentences about the cluster follow from this.
+    pub claims: Claims,
+    /// The reasons for `claims`.
+    pub grounds: Grounds,
 }
 
 impl StatusReport {
@@ -129,10 +135,20 @@ impl StatusReport {
     pub fn new(status: Status, json: &serde_json::Value) -> StatusReport {
         let proxy_versions = Vec::deserialize(&json["proxy_versions"]).unwrap_or_default();
         let database_empty = json["database_empty"] == true;
+        let sent = Claims::deserialize(&json["claims"])
+            .ok()
+            .zip(Grounds::deserialize(&json["grounds"]).ok());
+        let (claims, grounds) = sent.unwrap_or_else(|| claims::of_older_node(&status));
         match (String::deserialize(&json["explanation"]), Vec::deserialize(&json["steps"])) {
-            (Ok(explanation), Ok(steps)) => {
-                StatusReport { status, explanation, steps, proxy_versions, database_empty }
-            }
+            (Ok(explanation), Ok(steps)) => StatusReport {
+                status,
+                explanation,
+                steps,
+                proxy_versions,
+                database_empty,
+                claims,
+                grounds,
+            },
             _ => sentences::report_of_older_node(&status),
         }
     }

@@ -11,21 +11,24 @@ pub(super) mod archive_directory;
 mod backup;
 mod certificates;
 mod clocks;
+mod copies;
 mod data;
 mod full;
 mod load;
+mod members;
 mod nodes;
 mod pauses;
 mod peers;
 mod proxies;
 pub(super) mod space;
 
+pub use copies::DIRECTORY_COPIED_CODE;
 use serde::{Deserialize, Serialize};
 
 use self::Severity::{Critical, Info, Warning};
 use self::full::{DISK_FULL_CODE, LARGE_COMMIT_REFUSED_CODE};
-use super::advice::Advice;
-use super::model::{NEW_DISK_STATE, Status, Verdict};
+use super::advice::{Advice, advise_asking_another_node, removals_of_absent_members};
+use super::model::{Claims, Grounds, NEW_DISK_STATE, Status, Verdict};
 use super::view::ClusterView;
 use crate::next_step::{NextStep, ctl, printable, quoted};
 
@@ -35,6 +38,10 @@ pub const PROBLEM_KINDS: &[ProblemKind] = &[
     problem_kind("unavailable", Critical, nodes::find_cluster_unavailable),
     problem_kind("data_file_removed", Critical, data::find_removed_data_files),
     problem_kind("transactions_lost", Critical, data::find_lost_transactions),
+    problem_kind("members_outdated", Critical, members::find_outdated_members),
+    problem_kind("node_excluded", Warning, members::find_own_exclusion),
+    problem_kind("old_copy", Warning, members::find_old_copies),
+    problem_kind("address_shared", Warning, members::find_shared_addresses),
     problem_kind(LARGE_COMMIT_REFUSED_CODE, Warning, full::find_large_commit_refused),
     problem_kind(DISK_FULL_CODE, Warning, full::find_full_disks),
     problem_kind("node_down", Warning, nodes::find_down_nodes),
@@ -44,11 +51,13 @@ pub const PROBLEM_KINDS: &[ProblemKind] = &[
     problem_kind("learner_not_in_sync", Warning, nodes::find_learners_not_in_sync),
     problem_kind("no_raft_leader", Warning, nodes::find_missing_raft_leader),
     problem_kind("failover_paused", Warning, nodes::find_paused_failover),
+    problem_kind("host_shared", Warning, members::find_shared_host),
     problem_kind("link_broken", Warning, peers::find_broken_links),
     problem_kind("file_damaged", Warning, data::find_damaged_files),
     problem_kind("files_missing", Warning, data::find_unrecreatable_files),
     problem_kind("pack_result_differs", Warning, data::find_differing_pack_results),
     problem_kind("original_file_used", Warning, data::find_imported_file_still_used),
+    problem_kind(DIRECTORY_COPIED_CODE, Warning, copies::find_copied_directories),
     problem_kind("archive_failing", Warning, archive::find_archive_error),
     problem_kind("archive_damaged", Warning, archive::find_archive_damage),
     problem_kind("archive_behind", Warning, archive::find_archive_lag),
@@ -64,6 +73,7 @@ pub const PROBLEM_KINDS: &[ProblemKind] = &[
     problem_kind("certificate_expiring", Warning, certificates::find_expiring_certificates),
     problem_kind("proxy_certificate_expiring", Warning, certificates::find_expiring_proxy_certs),
     problem_kind("proxy_not_ready", Warning, proxies::find_proxies_not_ready),
+    problem_kind("no_proxy_left", Warning, proxies::find_last_proxy_gone),
     problem_kind("proxy_of_other_cluster", Warning, proxies::find_proxies_of_other_cluster),
     problem_kind("connection_refused", Warning, peers::find_refused_connections),
     problem_kind("unknown_caller", Warning, peers::find_unknown_caller),
@@ -76,6 +86,9 @@ pub const PROBLEM_KINDS: &[ProblemKind] = &[
     problem_kind("pack_interrupted", Warning, load::find_interrupted_pack),
     problem_kind("pack_slow", Warning, load::find_slow_pack),
     problem_kind(DISK_SLOW_CODE, Warning, load::find_slow_disks),
+    problem_kind("commit_too_large", Info, load::find_oversized_commit),
+    problem_kind("commit_limit_high", Info, load::find_high_commit_limits),
+    problem_kind("removal_waiting", Info, members::find_waiting_removals),
     problem_kind("proxy_silent", Info, proxies::find_silent_proxies),
     problem_kind("pack_failed", Info, load::find_failed_pack),
     problem_kind("packs_paused", Info, pauses::find_paused_packs),
@@ -92,6 +105,10 @@ pub const PROBLEM_KINDS: &[ProblemKind] = &[
     problem_kind("implausible_message", Info, peers::find_implausible_messages),
     problem_kind("peer_port_open", Info, peers::find_unprotected_peer_ports),
 ];
+
+/// The kinds that a node which takes no part reports also about others, since they may be why it takes no part.
+const CAUSES_OF_EXCLUSION: [&str; 4] =
+    ["connection_refused", "clock_wrong", "certificate_invalid", "configuration_differs"];
 
 /// One entry of `problems` in the status. Fields may be added, never changed.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -163,6 +180,8 @@ struct Facts<'a> {
     view: &'a ClusterView,
     /// Complete, except for `problems` and `next`.
     status: &'a Status,
+    claims: Claims,
+    grounds: &'a Grounds,
     /// The advice for the whole cluster, the most urgent first.
     advice: &'a [Advice],
 }
@@ -170,7 +189,10 @@ struct Facts<'a> {
 impl Facts<'_> {
     /// The first advice that `is_remedy` accepts, or else `otherwise`.
     fn advice_or(&self, is_remedy: impl Fn(&Advice) -> bool, otherwise: NextStep) -> NextStep {
-        self.advice.iter().find(|advice| is_remedy(advice)).map_or(otherwise, Advice::step)
+        self.advice
+            .iter()
+            .find(|advice| is_remedy(advice))
+            .map_or(otherwise, |advice| advice.step_in(self.view))
     }
 
     /// The most urgent advice about this member, or else the command that shows its log.
@@ -194,16 +216,28 @@ struct Finding {
     text: String,
     advice: NextStep,
     is_added_to_summary: bool,
+    is_advice_first: bool,
 }
 
 impl Finding {
     /// `text` is one or more whole sentences.
     fn new(text: impl Into<String>, advice: NextStep) -> Finding {
-        Finding { subject: None, text: text.into(), advice, is_added_to_summary: true }
+        Finding {
+            subject: None,
+            text: text.into(),
+            advice,
+            is_added_to_summary: true,
+            is_advice_first: false,
+        }
     }
 
     fn about(self, subject: &str) -> Finding {
         Finding { subject: Some(subject.to_owned()), ..self }
+    }
+
+    /// Puts the advice before all other steps, because this problem explains the verdict.
+    fn advise_first(self) -> Finding {
+        Finding { is_advice_first: true, ..self }
     }
 
     /// Adds nothing to `summary` and `next`, usually because they already explain the verdict with it.
@@ -216,14 +250,22 @@ impl Finding {
 pub(super) fn add_problems_to_status(
     status: &mut Status,
     view: &ClusterView,
+    claims: Claims,
+    grounds: &Grounds,
     advice: &[Advice],
 ) -> Vec<NextStep> {
-    let facts = Facts { view, status, advice };
+    let facts = Facts { view, status, claims, grounds, advice };
     let mut findings = Vec::new();
     for severity in [Critical, Warning, Info] {
         for kind in PROBLEM_KINDS.iter().filter(|kind| kind.severity == severity) {
             findings.extend((kind.detector)(&facts).into_iter().map(|finding| (kind, finding)));
         }
+    }
+    if grounds.exclusion.is_some() {
+        findings.retain(|(kind, finding)| {
+            finding.subject.as_ref() == Some(&status.answered_by)
+                || CAUSES_OF_EXCLUSION.contains(&kind.code)
+        });
     }
     // A node that is not admitted cannot pass a request on.
     let other_host = status.host_of_other_member().filter(|_| view.awaits_admission());
@@ -231,9 +273,14 @@ pub(super) fn add_problems_to_status(
         Some(host) if step.is_for_asked_cluster() => step.on(host),
         _ => step,
     };
-    let mut steps = Vec::from_iter(advice.iter().map(Advice::step).map(placed));
+    let mut steps = Vec::from_iter(advice.iter().map(|advice| placed(advice.step_in(view))));
+    match grounds.exclusion {
+        Some(_) => steps.extend(advise_asking_another_node(view, status)),
+        None => steps.extend(removals_of_absent_members(view, status)),
+    }
     let mut remedies = Vec::new();
-    for (kind, Finding { subject, text, advice, is_added_to_summary }) in findings {
+    for (kind, Finding { subject, text, advice, is_added_to_summary, is_advice_first }) in findings
+    {
         let advice = placed(advice);
         let problem = Problem {
             code: kind.code.to_owned(),
@@ -248,8 +295,8 @@ pub(super) fn add_problems_to_status(
                 steps.push(advice.clone());
             }
         }
-        if kind.code == LARGE_COMMIT_REFUSED_CODE {
-            // It makes the verdict degraded, and no advice about a single node covers it.
+        if is_advice_first {
+            steps.retain(|step| *step != advice);
             steps.insert(0, advice.clone());
         }
         remedies.extend(kind.severity.needs_operator().then_some(advice));
@@ -296,7 +343,13 @@ impl Status {
     pub fn derive_problems_for_old_node(&mut self) {
         let summary = self.summary.clone();
         let given = std::mem::take(&mut self.next);
-        add_problems_to_status(self, &ClusterView::default(), &[]);
+        add_problems_to_status(
+            self,
+            &ClusterView::default(),
+            Claims::default(),
+            &Grounds::default(),
+            &[],
+        );
         self.next.retain(|line| !given.contains(line));
         self.next.splice(..0, given);
         self.summary = summary;

@@ -1,7 +1,7 @@
 //! Tables for people: the most important first, and nothing that an administrator does not need in an emergency.
 
 use comfy_table::presets::NOTHING;
-use comfy_table::{ContentArrangement, Table, TableComponent};
+use comfy_table::{ColumnConstraint, ContentArrangement, Table, TableComponent, Width};
 
 use super::listings::generations::GenerationListing;
 pub use crate::types::bytes_text as bytes;
@@ -31,6 +31,26 @@ pub fn plain_table() -> Table {
     table
 }
 
+/// Keeps a filled table from breaking a node's name. The first column has the names, and any other may mention one.
+fn keep_names_whole(table: &mut Table) {
+    let longest_word = |table: &Table, column| {
+        let texts =
+            table.column_cells_with_header_iter(column).flatten().map(|cell| cell.content());
+        texts
+            .filter_map(|text| text.split(' ').map(|word| word.chars().count()).max())
+            .max()
+            .unwrap_or(0)
+    };
+    // A name may be in brackets. Other words of that length stay whole too, but a long path does not.
+    let word_chars_max = longest_word(table, 0) + 3;
+    for index in 0..table.column_count() {
+        let chars = longest_word(table, index).min(word_chars_max) as u16;
+        let column = table.column_mut(index).expect("it was counted");
+        let least = ColumnConstraint::LowerBoundary(Width::Fixed(chars + column.padding_width()));
+        column.set_constraint(if index == 0 { ColumnConstraint::ContentWidth } else { least });
+    }
+}
+
 /// The output of `ctl generations`; ends in a newline.
 pub fn render_generations(listing: &GenerationListing) -> String {
     let mut table = plain_table();
@@ -55,6 +75,7 @@ pub fn render_generations(listing: &GenerationListing) -> String {
             table.add_row([name.as_str(), "?", "", "", "", "", "it has not been seen yet"]);
         }
     }
+    keep_names_whole(&mut table);
     let mut out = format!("{table}\n");
     for node in &listing.nodes {
         for file in &node.deleted_for_space {

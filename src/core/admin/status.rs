@@ -3,7 +3,10 @@
 pub mod authority;
 pub mod backups;
 pub mod certificate;
+pub(super) mod claims;
 pub mod durability;
+pub(super) mod exclusion;
+mod hosts;
 pub(super) mod lag;
 pub mod maintenance;
 pub mod proxies;
@@ -18,7 +21,7 @@ use packmaster_proto::control::{
 
 use self::lag::{compute_lag, reported_position, reported_tip};
 use self::safety::check_eligible;
-use self::summary::Place;
+use self::summary::{Place, Summary};
 use super::listings::generations;
 use super::model::words::{NodeRole, anomaly_kind_name};
 use super::model::{
@@ -82,14 +85,16 @@ pub fn report(view: &ClusterView) -> StatusReport {
         restoring: restore.and_then(|restore| Some(restore.source.as_ref()?.what.clone())),
         problems: Vec::new(),
     };
-    status.summary = summary::summary_line(view, &status, Place::Alone);
-    let explanation = summary::summary_line(view, &status, Place::BelowHeadline);
+    let (claims, grounds) = claims::assess(view, &status);
+    let summary = Summary { view, status: &status, claims, grounds: &grounds };
+    let explanation = summary.line(Place::BelowHeadline);
+    status.summary = summary.line(Place::Alone);
     let advice = advice::advice(view, &status);
-    let steps = problems::add_problems_to_status(&mut status, view, &advice);
+    let steps = problems::add_problems_to_status(&mut status, view, claims, &grounds, &advice);
     let proxy_versions = proxies::proxy_versions(view);
     let master_beat = view.serving_master().and_then(|master| view.fresh_beat(master));
     let database_empty = master_beat.is_some_and(|beat| beat.blank);
-    StatusReport { status, explanation, steps, proxy_versions, database_empty }
+    StatusReport { status, explanation, steps, proxy_versions, database_empty, claims, grounds }
 }
 
 fn promote_status(view: &ClusterView) -> Option<PromoteStatus> {
@@ -130,7 +135,12 @@ fn node_status(view: &ClusterView, member: &Member) -> NodeStatus {
     let maintenance = view.state.maintenance();
     let fit = check_eligible(view, member).and_then(|()| undrained(id, &member.name, maintenance));
     let latency = beat.report().commit_latency.as_ref().zip(view.heard.get(&id));
-    let quarantined = beat.quarantined.as_ref().map(|quarantine| quarantine.why.clone());
+    let quarantined =
+        beat.quarantined.as_ref().map(|quarantine| match beat.report().sole_voter_copy {
+            // The usual remedy does not apply: such a copy does not come back by itself.
+            Some(_) => format!("{}. Keep its data directory", quarantine.in_short()),
+            None => quarantine.why.clone(),
+        });
     let quarantined = quarantined.or_else(|| forgotten_promise_text(view, id));
     NodeStatus {
         name: member.name.clone(),

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use packmaster_proto::control::proxy_trouble::Cause;
 use packmaster_proto::control::{
     Beat, CertificateReport, ControlState, Disbelief, Elect, Imported, Member, OddityKind,
 };
@@ -139,7 +140,8 @@ impl ClusterView {
     /// lower id is first.
     pub(super) fn broken_links(&self) -> Vec<[NodeId; 2]> {
         let mut voters = self.raft_voters();
-        voters.retain(|id| self.fresh_beat(*id).is_some() && !self.other_disks.contains_key(id));
+        // The others may ignore a node that takes no part, and that node may not know all of them.
+        voters.retain(|id| self.takes_part(*id) && !self.other_disks.contains_key(id));
         let misses = |by, of| self.silent_ms(by, of).is_some_and(|ms| ms > 2 * self.silence_ms);
         let is_broken = |one, other| {
             misses(one, other) || misses(other, one) || self.connectivity().is_stalled(one, other)
@@ -177,8 +179,74 @@ impl ClusterView {
 
     /// Whether a new process of the member answers that it is starting.
     pub(super) fn is_member_starting(&self, id: NodeId) -> bool {
-        let cause = self.turn_away_report(self.own, id).map(sentences::connection_refusal_cause);
-        self.refused.contains(&id) && cause == Some(OddityKind::IsStarting)
+        self.refused.contains(&id) && self.own_turn_away_cause(id) == Some(OddityKind::IsStarting)
+    }
+
+    /// Why the answering node's connections to this member fail, if a process answers them.
+    pub(super) fn own_turn_away_cause(&self, id: NodeId) -> Option<OddityKind> {
+        self.turn_away_report(self.own, id).map(sentences::connection_refusal_cause)
+    }
+
+    /// Whether the member's port is closed, or its process runs on a disk that does not count.
+    pub(super) fn is_known_to_be_down(&self, id: NodeId) -> bool {
+        self.fresh_beat(id).is_none()
+            && (self.refused.contains(&id) || self.other_disks.get(&id) == Some(&true))
+    }
+
+    /// Whether the member is silent here, although a voter that takes part has heard it recently.
+    pub(super) fn is_heard_only_by_others(&self, id: NodeId) -> bool {
+        let hears = |by| {
+            self.takes_part(by) && self.silent_ms(by, id).is_some_and(|ms| ms < self.silence_ms / 2)
+        };
+        self.fresh_beat(id).is_none()
+            && !self.is_known_to_be_down(id)
+            && self.raft_voters().into_iter().any(hears)
+    }
+
+    /// Whether a proxy or a node knows later members, so that this cluster stems from an old copy.
+    pub(super) fn has_outdated_members(&self) -> bool {
+        self.has_former_voters_for_proxy() || self.unknown_member().is_some()
+    }
+
+    pub(super) fn unknown_member(&self) -> Option<&Member> {
+        self.fresh_beat(self.raft_leader?)?.report().unknown_member.as_ref()
+    }
+
+    /// Whether a proxy refuses this node's master, because it has served later voters.
+    fn has_former_voters_for_proxy(&self) -> bool {
+        let master = self.serving_master().and_then(|master| self.beat(master));
+        let mut troubles = master.iter().flat_map(|beat| &beat.report().troubled_proxies);
+        troubles.any(|trouble| trouble.cause() == Cause::FormerVoters)
+    }
+
+    /// The other members that may have committed alone, on a disk from the time when they were the only voter. Each
+    /// has the number of such commits, if that is known.
+    pub(super) fn sole_voter_copies(&self) -> impl Iterator<Item = (&Member, Option<u64>)> {
+        let others = self.state.members.iter().filter(|member| member.id != self.own.0);
+        others.filter_map(|member| {
+            let id = NodeId(member.id);
+            match self.beat(id).and_then(|beat| beat.report().sole_voter_copy.as_ref()) {
+                Some(copy) => Some((member, copy.lone_commits)),
+                None if self.believe_to_be_alone.contains(&id) => Some((member, None)),
+                None if self.fresh_beat(id).is_some() => None,
+                None => {
+                    let met = self.fresh_beats().flat_map(|(_, beat)| &beat.report().met_copies);
+                    let counts = met.filter(|copy| copy.node == id.0).map(|copy| copy.lone_commits);
+                    Some((member, counts.max()?))
+                }
+            }
+        })
+    }
+
+    /// The later member that has taken the peer address of this silent one.
+    pub(super) fn successor_at_address(&self, member: &Member) -> Option<&Member> {
+        let id = NodeId(member.id);
+        let is_gone = self.fresh_beat(id).is_none()
+            && !self.moved.contains_key(&id)
+            && !member.peer.is_empty();
+        let has_taken =
+            |other: &&Member| other.id > member.id && other.peer.eq_ignore_ascii_case(&member.peer);
+        self.state.members.iter().rfind(has_taken).filter(|_| is_gone)
     }
 
     /// Why the member `id` refuses the connections of the node that has made this report.

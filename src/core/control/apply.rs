@@ -382,7 +382,7 @@ impl State {
         let floor = mastership.floor.tip.as_ref().map_or(0, |tip| tip.seq);
         let follows = seq.0 > floor && seq.0 < COUNTER_MAX;
         refuse_if(!follows, || format!("seq {seq} does not follow the floor {floor}"))?;
-        let why = format!("its epoch start is committed at seq {seq}");
+        let why = format!("it serves as master, from seq {seq} on");
         let master = mastership.master;
         let shrinks = mastership.voters.len() < self.settled_voters.len();
         if !shrinks || !mutant!(DroppedStillCounts) {

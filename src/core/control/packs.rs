@@ -114,9 +114,14 @@ impl State {
         let p = seal.mark_start_seq;
         let f = seal.cut_seq;
         let ordered = base <= p && p <= f;
-        refuse_if(!ordered, || format!("P {p} and F {f} are not in order after {base}"))?;
+        refuse_if(!ordered, || {
+            format!("the mark at seq {p} and the cut at seq {f} are not in order after {base}")
+        })?;
         let asked_by = pack.asked_by.clone();
-        let why = format!("P {p}, F {f}, {} objects dead", seal.dead_count);
+        let why = format!(
+            "{} unreachable objects will be removed; the packed data ends at seq {f}",
+            seal.dead_count
+        );
         let garbage = u128::from(seal.file_bytes.saturating_sub(seal.kept_bytes));
         let unreachable = garbage.saturating_sub(command.replaced_bytes.into());
         let share = unreachable * 1000 / u128::from(seal.bytes_since_last_pack.max(1));
@@ -239,7 +244,7 @@ fn or_automatic(asked_by: &str) -> &str {
     if asked_by.is_empty() { AUTOMATIC } else { asked_by }
 }
 
-/// Summarizes a finished pack, for example ": mark 1.2 s, build 8.0 s, switch 0.1 s; 300.0 MiB became 150.0 MiB".
+/// Summarizes a finished pack, for example ": mark 1.2 s, build 8.0 s, switch 0.1 s", followed by the sizes.
 /// The times come from the proposers' clocks.
 pub(super) fn finished_pack_summary(pack: &Pack, at: u64) -> String {
     let seconds = |from: u64, to: u64| to.saturating_sub(from) as f64 / 1e6;
@@ -253,5 +258,9 @@ pub(super) fn finished_pack_summary(pack: &Pack, at: u64) -> String {
     let Some(seal) = pack.mark_result.as_ref().filter(|seal| seal.file_bytes != 0) else {
         return times;
     };
-    format!("{times}; {} became {}", bytes_text(seal.file_bytes), bytes_text(pack.base_len))
+    format!(
+        "{times}; a file of {} became {} of packed data",
+        bytes_text(seal.file_bytes),
+        bytes_text(pack.base_len)
+    )
 }

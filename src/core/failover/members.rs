@@ -3,6 +3,7 @@
 //! The leader computes the next step from the state alone. So if it dies, or the master does, the next leader continues
 //! with the same step.
 
+use packmaster_proto::control::Beat;
 use packmaster_proto::control::command::Kind;
 use packmaster_proto::control::{FenceCommand, MemberRole, MemberStep, Reason};
 
@@ -12,7 +13,7 @@ use super::stalls;
 use crate::control::{AUTOMATIC, Member, Role};
 use crate::delays::VOTER_AGAIN_MS;
 use crate::policy::eligible;
-use crate::policy::quorums::{is_commit_index_stored, reports_needed};
+use crate::policy::quorums::{is_commit_index_stored, is_needed_among, reports_needed};
 use crate::replication::quorum::majority;
 use crate::types::NodeId;
 
@@ -134,9 +135,7 @@ impl Controller {
             self.fence_to_change_voters(view, voters, transfer_target, why, out);
         } else if id == view.me {
             // This node may have been elected Raft leader once more after it ceased to be a Raft voter.
-            let successor =
-                state.raft_voters().into_iter().find(|other| *other != id && view.is_alive(*other));
-            out.extend(successor.map(ControllerAction::LeadRaft));
+            out.extend(next_raft_leader(view).map(ControllerAction::LeadRaft));
         } else if state.raft_voters().contains(&id) {
             self.propose_member_step(view, id, MemberRole::RaftLearner, out);
         } else if state.is_leaving(id) {
@@ -186,13 +185,9 @@ impl Controller {
 /// Whether too few voters would run without this one. Then its departure waits, also if it was forced: the new epoch
 /// could not open, and Raft could not even remove the absent members.
 fn is_vote_needed(view: &ControllerView<'_>, id: NodeId) -> bool {
-    let is_needed_among = |voters: Vec<NodeId>, may_shrink| {
-        let running_others =
-            voters.iter().filter(|other| **other != id && view.is_alive(**other)).count();
-        voters.contains(&id) && running_others < reports_needed(voters.len() - 1, may_shrink)
-    };
-    is_needed_among(view.state.raft_voters(), false)
-        || is_needed_among(view.state.voters(), view.state.may_shrink())
+    let runs = |other| view.is_alive(other);
+    is_needed_among(id, &view.state.raft_voters(), false, runs)
+        || is_needed_among(id, &view.state.voters(), view.state.may_shrink(), runs)
 }
 
 /// Whether damage keeps the master from sending what the node is missing. As a voter, the node would stop all commits.
@@ -202,6 +197,17 @@ fn needs_masters_damaged_data(view: &ControllerView<'_>, id: NodeId, master: Nod
     bad.is_some_and(|bad| {
         end(id) < Some(bad.offset.saturating_add(BAD_BLOCK_BYTES)).min(end(master))
     })
+}
+
+/// The voter to which a leaving leader hands Raft over. Raft takes no proposal meanwhile, so a voter that waits for a
+/// command, or that gets no entries, would block all decisions.
+fn next_raft_leader(view: &ControllerView<'_>) -> Option<NodeId> {
+    let alive =
+        view.state.raft_voters().into_iter().filter(|id| *id != view.me && view.is_alive(*id));
+    let able = alive
+        .filter_map(|id| view.heartbeat(id).filter(|beat| beat.takes_part).map(|beat| (id, beat)));
+    let applied = |beat: &Beat| if !mutant!(LeadGivenToAnyVoter) { beat.raft_applied } else { 0 };
+    able.min_by_key(|(_, beat)| std::cmp::Reverse(applied(beat))).map(|(id, _)| id)
 }
 
 #[cfg(test)]

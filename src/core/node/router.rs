@@ -40,8 +40,8 @@ use crate::admin::dispatch::{AdminHandlerKind as Handler, handler_of};
 use crate::delays::RetryTimer;
 use crate::node::state::{
     Action, BadMessage, Context, DiskTaskPurpose, Event, HandlerResult, IgnoreReason, Input,
-    JobPurpose, LoopbackMessage, PollTiming, archive, consensus, jobs, local_file, members, peers,
-    stop, time, voter, way_back,
+    JobPurpose, LoopbackMessage, PollTiming, archive, consensus, jobs, local_file, loss_signs,
+    members, memory, peers, stop, time, voter, way_back,
 };
 use crate::pack::{JobError, JobOutcome};
 use crate::replication::quorum::Durability;
@@ -56,7 +56,7 @@ const POLL_PASSES_MAX: usize = 8;
 
 /// The polls of one pass: first those for the replicated state, then data, then clients, and last the messages to other
 /// nodes.
-const HANDLER_POLLS: [fn(&mut Core); 25] = [
+const HANDLER_POLLS: [fn(&mut Core); 27] = [
     |core| local_file::emit_durable_event_if_due(&mut core.cx),
     Core::poll_raft,
     |core| voter::end_rollback_check_if_proved(&mut core.cx),
@@ -91,6 +91,8 @@ const HANDLER_POLLS: [fn(&mut Core); 25] = [
         core.proxies.expire_silent_proxies(root_blocker, &mut core.cx);
     },
     |core| local_file::report_lost_tails(&mut core.cx),
+    |core| loss_signs::update_once_a_second(&mut core.cx),
+    |core| memory::update_lowest_limit(&mut core.cx),
     |core| {
         if core.admin.has_pending_requests() {
             let own = heartbeat_with_report(core);
@@ -282,6 +284,13 @@ impl Core {
     /// When the core needs a `Tick`, in microseconds of the monotonic clock.
     pub fn deadline(&self) -> u64 {
         timers::next_due_us(self)
+    }
+
+    /// The status as of the last step. The simulator reads it without disturbing the node.
+    #[doc(hidden)]
+    pub fn status(&self) -> crate::admin::model::StatusReport {
+        let view = admin::cluster_view(&heartbeat_for_own_status(self), &self.cx);
+        crate::admin::status::report(&view)
     }
 
     /// The setting `durability`, as this node has applied it.

@@ -26,7 +26,9 @@ mod events;
 pub mod io;
 pub mod jobs;
 pub mod local_file;
+pub mod loss_signs;
 pub mod members;
+pub mod memory;
 pub mod peers;
 pub mod setup;
 pub mod speed;
@@ -50,6 +52,6 @@ pub use members::IgnoreReason;
 pub use peers::Peers;
 pub use setup::Setup;
 pub use voter::{
-    AMNESIA_REMEDY, OwnDiskTrust, PromiseRecoveryStage, RaftLogCondition, RollbackCheck, Voter,
-    VotingEligibilityChange,
+    AMNESIA_REMEDY, Act, OwnDiskTrust, PromiseRecoveryStage, RaftLogCondition, RollbackCheck,
+    Voter, VotingEligibilityChange,
 };

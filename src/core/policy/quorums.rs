@@ -10,6 +10,7 @@
 use packmaster_proto::control::Beat;
 
 use crate::replication::quorum::majority;
+use crate::types::NodeId;
 
 /// Whether the senders of these heartbeats would still know after a crash that Raft has committed `index`. At least
 /// one must have stored it, and so must all others that take part and can write.
@@ -22,6 +23,17 @@ pub fn is_commit_index_stored<'a>(beats: impl Iterator<Item = &'a Beat>, index: 
 /// How many data voters must report to an election. `may_shrink`: the election may drop the other voters.
 pub fn reports_needed(voters: usize, may_shrink: bool) -> usize {
     if may_shrink { voters.div_ceil(2) } else { majority(voters) }
+}
+
+/// Whether `id` is one of these voters, and too few of the others run for it to leave.
+pub fn is_needed_among(
+    id: NodeId,
+    voters: &[NodeId],
+    may_shrink: bool,
+    runs: impl Fn(NodeId) -> bool,
+) -> bool {
+    let running_others = voters.iter().filter(|other| **other != id && runs(**other)).count();
+    voters.contains(&id) && running_others < reports_needed(voters.len() - 1, may_shrink)
 }
 
 /// The number of voters, and how many of them work.

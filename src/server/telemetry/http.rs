@@ -162,7 +162,7 @@ async fn status_json_response(send: impl RequestFn) -> Response {
 }
 
 async fn metrics_page(send: impl RequestFn, monitor: Arc<NodeTelemetryState>) -> Response {
-    match request_status(send).await {
+    match request_report(send).await {
         Ok(status) => {
             let text = monitor.render_metrics(Some(&status));
             ([(CONTENT_TYPE, PROMETHEUS_CONTENT_TYPE)], text).into_response()
@@ -197,7 +197,7 @@ pub(super) async fn request_status(send: impl RequestFn) -> Result<Status> {
     request_json(send, Verb::Status(admin::Status {})).await
 }
 
-async fn request_report(send: impl RequestFn) -> Result<StatusReport> {
+pub(super) async fn request_report(send: impl RequestFn) -> Result<StatusReport> {
     let json: serde_json::Value = request_json(send, Verb::Status(admin::Status {})).await?;
     let status = super::parse_status(json.to_string().as_bytes()).map_err(NoStatus::Unreadable)?;
     Ok(StatusReport::new(status, &json))

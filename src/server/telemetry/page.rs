@@ -12,7 +12,7 @@ mod packs;
 use maud::{DOCTYPE, Markup, html};
 use packmaster_core::admin::listings::config::ConfigListing;
 use packmaster_core::admin::listings::history::History;
-use packmaster_core::admin::model::{Status, StatusReport, Verdict};
+use packmaster_core::admin::model::{Certainty, Status, StatusReport, Verdict};
 use packmaster_core::admin::render::glance::data_safety_text;
 use packmaster_core::admin::status::proxies::clients;
 use packmaster_core::next_step::NextStep;
@@ -33,8 +33,12 @@ impl StatusPageContent {
     pub fn html(&self) -> String {
         let status = &self.report.status;
         let events = events::events_in_history(&self.history);
-        let title =
-            format!("{}: {} ({})", status.cluster, status.verdict.as_str(), status.answered_by);
+        let title = format!(
+            "{}: {} ({})",
+            status.cluster,
+            verdict_words(&self.report).to_lowercase(),
+            status.answered_by
+        );
         let content = html! {
             header {
                 h1 { span.brand { "packmaster" } " " (status.cluster) }
@@ -90,14 +94,27 @@ fn render_document(title: &str, content: Markup) -> String {
     document.into_string()
 }
 
-fn render_verdict(StatusReport { status, explanation, .. }: &StatusReport) -> Markup {
-    let word = match status.verdict {
+fn verdict_words(report: &StatusReport) -> &'static str {
+    match report.status.verdict {
+        _ if report.grounds.exclusion.is_some() => "This node takes no part",
         Verdict::Healthy => "Healthy",
         Verdict::Degraded => "Degraded",
-        Verdict::Unavailable => "Unavailable",
-    };
+        Verdict::Unavailable if report.claims.takes_commits == Certainty::Disproved => {
+            "Unavailable"
+        }
+        Verdict::Unavailable => "Unavailable here",
+    }
+}
+
+fn render_verdict(report: &StatusReport) -> Markup {
+    let StatusReport { status, explanation, claims, grounds, .. } = report;
+    let word = verdict_words(report);
     let fate = &status.if_master_died;
-    let successor = if status.paused { None } else { fate.winner.as_deref() };
+    let successor = match (claims.has_successor, &fate.winner) {
+        (Certainty::Proved, Some(winner)) => &format!("{winner} takes over"),
+        (Certainty::Disproved, _) => "nobody takes over",
+        _ => "no successor is known",
+    };
     let tone = if status.needs_attention() { Verdict::Degraded } else { status.verdict };
     html! {
         section.card.verdict.(tone.as_str()) aria-label="Cluster health" {
@@ -108,9 +125,9 @@ fn render_verdict(StatusReport { status, explanation, .. }: &StatusReport) -> Ma
             dl.facts {
                 (render_fact("Master", status.master.as_deref().unwrap_or("none")))
                 @if status.master.is_some() && status.nodes.len() > 1 {
-                    (render_fact("If the master fails", successor.unwrap_or("nobody").to_owned() + " takes over"))
+                    (render_fact("If the master fails", successor))
                 }
-                (render_fact("Safety", data_safety_text(status)))
+                (render_fact("Safety", data_safety_text(grounds)))
                 (render_fact("Durability", &status.durability))
                 (render_fact("Epoch", status.epoch))
                 @if let Some(generation) = &status.generation { (render_fact("Generation", generation.number)) }

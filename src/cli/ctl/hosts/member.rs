@@ -63,8 +63,10 @@ Examples: packmaster ctl member remove n2 --dry-run
     #[command(after_help = "\
 Start the node with an empty data directory first. It then waits for this command, and fetches all data from the others.
 If the new disk cannot be admitted yet, for example during an election, the command keeps trying until --timeout.
+With --wait and without --timeout, it waits up to 5 minutes for the node to start.
 The certificate of the old disk is revoked as in `member remove`, unless the new disk uses it.
 If the old disk returns, it cannot rejoin by itself: give it a valid certificate, and run the same command again.
+A node on a copy from its time as the only voter is readmitted in the same way, and keeps its data file as an orphan.
 Examples: packmaster ctl member replace n2 --dry-run
           packmaster ctl member replace n2 --peer 10.0.0.9:3972 --wait")]
     Replace(ReplaceArgs),
@@ -313,9 +315,12 @@ fn replace_member_disk(
         errln!("{} has the address {peer}; waiting for its new disk", common.node);
     }
     let reply = request(client, Request::ReplaceDisk(replace), peer.is_some() || common.wait)?;
-    let goal = WaitGoal::new("is in sync on its new disk");
+    // A readmitted copy keeps its disk and its certificate.
+    let is_copy =
+        before.node(&common.node).is_some_and(|row| row.answering && row.quarantined.is_some());
+    let goal = WaitGoal::new(if is_copy { "is in sync" } else { "is in sync on its new disk" });
     let mut answer = wait_if_wanted(client, common, reply, goal, is_in_sync_in_role(&common.node))?;
-    if !dry_run {
+    if !dry_run && !is_copy {
         let outcome = revocation::revoke_old_disk_cert(client, &common.node, &before, certificate);
         add_revocation_outcome(&mut answer, outcome);
     }

@@ -1,6 +1,7 @@
 //! `ctl status`: the cluster at a glance.
 
 use std::io::{IsTerminal, Write};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use packmaster_core::admin::model::{Status, StatusReport, Verdict};
@@ -47,8 +48,9 @@ impl Args {
 pub(in crate::ctl) fn report_local_services(
     why: String,
     shows_proxies: bool,
+    named: &[PathBuf],
 ) -> Result<CtlOutput, Failure> {
-    let meant = match host::choose(&host::inventory(&[]), Purpose::Cluster) {
+    let meant = match host::choose(&host::inventory(named), Purpose::Cluster) {
         Choice::Nothing(meant) | Choice::DefaultPorts(meant) => meant,
         Choice::Found(nodes) | Choice::Several(nodes) => {
             return Err(Failure::Unreachable(why + &host::list(&nodes, |_| None)));
@@ -137,8 +139,9 @@ pub(in crate::ctl) fn fetch_status(
     }
     let mut report = StatusReport::new(status, &json);
     // Without these options, the advice would reach the cluster of this host, or none.
-    let (options, _) = partition_arguments(&["--node", "--nodes", "--config", "--tls"]);
-    for step in report.steps.iter_mut().filter(|step| step.is_for_asked_cluster()) {
+    let (options, _) = partition_arguments(&["--node", "--nodes", "--config", "--data", "--tls"]);
+    let steps = report.steps.iter_mut().filter(|step| !step.command.contains(" --data "));
+    for step in steps.filter(|step| step.is_for_asked_cluster()) {
         step.command.extend(options.iter().flat_map(|word| [" ", word]));
     }
     Ok((report, json))

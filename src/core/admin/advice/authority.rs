@@ -17,7 +17,10 @@ pub(super) fn add_own_ca_advice(view: &ClusterView, status: &Status, all_advice:
     let Some(authority) = &status.authority else { return };
     *all_advice =
         all_advice.drain(..).filter_map(|advice| adapt_to_own_ca(view, status, advice)).collect();
-    all_advice.dedup();
+    all_advice.dedup_by(|later, earlier| match (&*later, &*earlier) {
+        (Advice::InviteAgain { at, .. }, Advice::InviteAgain { at: same, .. }) => at == same,
+        _ => later == earlier,
+    });
     let has_key = running_holders(status).next().is_some();
     all_advice.extend(advise_on_unreadable_ca_keys(view, status, authority));
     if skewed_clock_readings(view).next().is_some() {
@@ -108,9 +111,13 @@ fn adapt_to_own_ca(view: &ClusterView, status: &Status, advice: Advice) -> Optio
         }
         Advice::CheckConfiguration { at, .. }
             if turn_away_cause(view, status, &at) == Some(OddityKind::IsRevoked)
-                && enrolled(&at).is_some() =>
+                && status
+                    .node(&at.name)
+                    .is_some_and(|node| is_enrolled(&node) || node.seen_ms_ago.is_none()) =>
         {
-            Advice::InviteAgain { at, why: "was revoked".to_owned() }
+            let why = "was revoked. If it runs on a disk that was replaced, stop it, and mount the new disk instead. \
+                Otherwise invite it again";
+            Advice::InviteAgain { at, why: why.to_owned() }
         }
         // An invited node is admitted as soon as a member can connect to it, and otherwise reports the reason itself.
         Advice::AddMember { .. } if status.nodes.iter().all(|node| is_enrolled(&node)) => {

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use packmaster_proto::control::container::Manager;
-use packmaster_proto::control::{Member, Process};
+use packmaster_proto::control::{Container, Member, Process};
 
 use super::NodeLocation;
 use crate::admin::render::secrets::{LEFT_OUT, redact_set_argument};
@@ -23,8 +23,20 @@ impl fmt::Display for NodeLocation {
 impl NodeLocation {
     pub(in crate::admin) fn new(view: &ClusterView, member: &Member) -> NodeLocation {
         let host = member.peer.rsplit_once(':').map_or("its host", |(host, _)| host);
-        let process_of = |member: &Member| view.beat(NodeId(member.id))?.report().process.as_ref();
+        let process_of = |member: &Member| {
+            let reported =
+                view.beat(NodeId(member.id)).and_then(|beat| beat.report().process.as_ref());
+            reported.or_else(|| view.beat(view.own)?.report().absent_processes.get(&member.id))
+        };
         let mut process = process_of(member).filter(|process| process.pid != 0).cloned();
+        // A pod that has never started is named like its member, if that holds for this one.
+        let own = view.state.members.iter().find(|own| own.id == view.own.0);
+        if process.is_none()
+            && own.is_some_and(|own| process_of(own).and_then(pod_name) == Some(&own.name))
+        {
+            let pod = Container { manager: Manager::Kubernetes.into(), name: member.name.clone() };
+            process = Some(Process { container: Some(pod.into()), ..Process::default() });
+        }
         let mut others = view.state.members.iter().filter(|other| other.id != member.id);
         if let Some(own) = &mut process
             && !others.any(|other| process_of(other).is_some_and(|other| are_alike(own, other)))
@@ -33,6 +45,10 @@ impl NodeLocation {
         }
         let Member { name, peer, .. } = member.clone();
         NodeLocation { name, host: host.to_owned(), peer, process }
+    }
+
+    pub(in crate::admin) fn quoted_pod(&self) -> Option<String> {
+        Some(quoted(pod_name(self.process.as_ref()?)?.trim_start_matches('-')))
     }
 
     fn host_and_user(&self) -> String {
@@ -46,7 +62,19 @@ impl NodeLocation {
         command: impl AsRef<str>,
         why: impl fmt::Display,
     ) -> NextStep {
-        let mut step = run(command, format!("{} {why}", self.name)).on(self.host_and_user());
+        let (command, why) = (command.as_ref(), format!("{} {why}", self.name));
+        // The image has no other program than packmaster.
+        let mut step = match (self.quoted_pod(), command.split(' ').next()) {
+            (None, _) => run(command, why).on(self.host_and_user()),
+            (Some(_), Some("kubectl")) => run(command, why),
+            (Some(pod), Some("packmaster")) => run(format!("kubectl exec {pod} -- {command}"), why),
+            (Some(_), Some("df")) => run("kubectl get pvc", why),
+            (Some(pod), Some("ls")) => run(
+                format!("kubectl describe pod {pod}"),
+                format!("{why}. See guides/kubernetes.md"),
+            ),
+            (Some(pod), _) => run(command, why).on(format!("the machine of the pod {pod}")),
+        };
         if step.shell_line().contains(LEFT_OUT) {
             let why = "which is hidden because it may be secret";
             step.reason += &format!(". Replace {LEFT_OUT} with the real value, {why}");
@@ -200,6 +228,14 @@ impl NodeLocation {
             host => format!("test \"$(uname -n)\" = {} && {command}", quoted(host)),
         }
     }
+}
+
+fn pod_name(process: &Process) -> Option<&String> {
+    let pod = process
+        .container
+        .as_ref()
+        .filter(|container| container.manager() == Manager::Kubernetes)?;
+    Some(&pod.name)
 }
 
 /// Whether the command that stops the process `own` would stop `other` on its host.

@@ -1,12 +1,12 @@
 //! Advice for a cluster that has lost disks, blocks or votes.
 
-use packmaster_proto::control::{Beat, Member, QuarantineCause};
+use packmaster_proto::control::{Beat, Member, OddityKind, QuarantineCause};
 
 use super::{Advice, NodeLocation};
 use crate::admin::model::words::NodeRole;
 use crate::admin::model::{NodeStatus, Status};
+use crate::admin::status::claims::do_running_voters_have_all;
 use crate::admin::view::ClusterView;
-use crate::control::PROVISIONAL_ID_MIN;
 use crate::control::is_successor;
 use crate::policy::eligible;
 use crate::policy::quorums::{self, VoterCounts};
@@ -19,7 +19,7 @@ pub fn is_replaced_by_rescue(view: &ClusterView) -> bool {
 }
 
 /// Whether no node that answers shows a sign of an earlier cluster.
-pub(super) fn is_first_cluster_start(view: &ClusterView) -> bool {
+pub fn is_first_cluster_start(view: &ClusterView) -> bool {
     let is_new = |beat: &Beat| beat.promised == 0 && (beat.raft_blank || !beat.rejoins);
     view.state.epoch == 0 && view.fresh_beats().all(|(_, beat)| is_new(beat))
 }
@@ -43,6 +43,7 @@ fn is_running_without_heartbeats(view: &ClusterView, id: NodeId) -> bool {
     (view.accepting.contains(&id) || view.is_member_starting(id))
         && view.fresh_beat(id).is_none()
         && !view.other_disks.contains_key(&id)
+        && view.own_turn_away_cause(id) != Some(OddityKind::IsRevoked)
 }
 
 /// Advice for a member at whose address a process with another CA answers.
@@ -56,20 +57,20 @@ pub(super) fn advise_on_foreign_database(at: NodeLocation) -> Advice {
     Advice::LookAtDirectory { at, why }
 }
 
-/// Whether this node's directory is from the time when it was the only member, and later members try to reach it.
+/// Whether this node's directory is from the time when it was the only member, and later members have reached it.
 pub(super) fn is_copy_of_grown_cluster(view: &ClusterView) -> bool {
-    let quarantine = view.beat(view.own).and_then(|beat| beat.quarantined.as_ref());
     view.state.members.len() == 1
-        && view.newcomers.iter().any(|newcomer| newcomer.id < PROVISIONAL_ID_MIN)
-        && quarantine.is_some_and(|quarantine| quarantine.cause() == QuarantineCause::Forgotten)
+        && view.beat(view.own).is_some_and(|own| own.report().sole_voter_copy.is_some())
+}
+
+/// Whether `ctl member replace` would work, and would give up no disk that may have the only copy of a commit.
+pub(super) fn may_replace_disk(view: &ClusterView, id: NodeId) -> bool {
+    view.raft_leader.is_some() && view.voters() != [id] && do_running_voters_have_all(view)
 }
 
 /// Advises a rescue, the last resort, if the nodes that answer can elect no Raft leader or master, and no others run.
 pub(super) fn advise_rescue(view: &ClusterView) -> Option<Advice> {
     if view.raft_voters().into_iter().any(|id| is_running_without_heartbeats(view, id)) {
-        return None;
-    }
-    if is_copy_of_grown_cluster(view) {
         return None;
     }
     let raft = VoterCounts::count(&view.raft_voters(), |id| view.takes_part(*id));

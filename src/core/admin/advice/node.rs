@@ -4,9 +4,10 @@ use packmaster_proto::control::{Member, OddityKind, QuarantineCause};
 
 use super::lost::{self, is_first_cluster_start, is_replaced_by_rescue, others_suffice};
 use super::{Advice, NodeLocation, signs};
-use crate::admin::model::{CertificateStatus, NodeStatus};
+use crate::admin::model::{CertificateStatus, Exclusion, NodeStatus};
 use crate::admin::problems::space;
-use crate::admin::status::certificate::expiry_text;
+use crate::admin::status::certificate::{certificate, expiry_text};
+use crate::admin::status::exclusion;
 use crate::admin::view::ClusterView;
 use crate::policy::disk_space;
 use crate::types::{NodeId, bytes_text};
@@ -22,17 +23,41 @@ pub(super) fn most_urgent_node_advice(
     if let Some(why) = node.stopped.clone() {
         return Some(Advice::FreeSpaceToStart { at, why });
     }
-    if view.believe_to_be_alone.contains(&id) || lost::is_copy_of_grown_cluster(view) {
+    // The problem `address_shared` has the advice. A start would only disturb the other member.
+    if view.successor_at_address(member).is_some() {
+        return None;
+    }
+    if lost::is_copy_of_grown_cluster(view) {
+        let why = "has a data directory from before the cluster grew. If a newer disk is not mounted, mount it. \
+            Otherwise start the other nodes, and run `packmaster status` on one of their hosts";
+        return view
+            .newcomers
+            .is_empty()
+            .then(|| Advice::LookAtDirectory { at, why: why.to_owned() });
+    }
+    if view.fresh_beat(id).is_some_and(|beat| beat.report().sole_voter_copy.is_some()) {
+        let may_readmit = id != view.own && lost::may_replace_disk(view, id);
+        return Some(if may_readmit {
+            Advice::ReplaceDisk { at }
+        } else {
+            Advice::PutDirectoryBack { at }
+        });
+    }
+    if view.believe_to_be_alone.contains(&id) {
         let why = "has a data directory that knows nothing of the other nodes, and cannot recover by itself. Stop the \
             node. If its disk is not mounted, mount it. Otherwise move the directory away. Then start the node, and \
             run `packmaster ctl status` again";
         return Some(Advice::LookAtDirectory { at, why: why.to_owned() });
     }
     match view.other_disks.get(&id) {
-        // Without a Raft leader, or without another copy of the data, the command would be refused.
-        Some(true) if view.raft_leader.is_none() || view.voters() == [id] => return None,
-        Some(true) => return Some(Advice::ReplaceDisk { at }),
-        Some(false) => return Some(Advice::Watch { at }),
+        Some(true) if lost::may_replace_disk(view, id) => return Some(Advice::ReplaceDisk { at }),
+        // The node sets its Raft log aside once the others have a leader.
+        Some(false) if view.raft_leader.is_some() => return Some(Advice::Watch { at }),
+        Some(_) => {
+            let why = "runs on another disk than before, and too few voters are left to admit it. If the previous disk \
+                still exists, stop the node, mount that disk, and start the node";
+            return Some(Advice::LookAtDirectory { at, why: why.to_owned() });
+        }
         None => {}
     }
     if view.is_member_starting(id) {
@@ -43,6 +68,14 @@ pub(super) fn most_urgent_node_advice(
     }
     if !node.answering {
         return Some(advice_for_silent_node(view, node, at));
+    }
+    if id == view.own && is_refused_for_its_address(view) {
+        let why = format!(
+            "the other nodes refuse it for the reason that `connection_refused` gives. They must reach it at {}. After \
+             a change of a host name's address, that can take as long as name servers keep the old one",
+            at.peer
+        );
+        return Some(Advice::CheckConfiguration { at, why });
     }
     let beat = view.beat(id);
     if let Some(quarantine) = beat.and_then(|beat| beat.quarantined.as_ref()) {
@@ -72,6 +105,16 @@ pub(super) fn most_urgent_node_advice(
     }
 }
 
+/// Whether the others refuse the answering node, and no certificate is the reason.
+fn is_refused_for_its_address(view: &ClusterView) -> bool {
+    let mut causes = view.raft_voters().into_iter().filter_map(|id| view.own_turn_away_cause(id));
+    let is_certificate_valid = certificate(view, view.own).is_none_or(|own| own.wrong.is_none());
+    exclusion::of_answering_node(view) == Some(Exclusion::Refused)
+        && causes.all(|cause| cause == OddityKind::TurnsAway)
+        && view.members_with_other_ca.is_empty()
+        && is_certificate_valid
+}
+
 fn advice_for_silent_node(view: &ClusterView, node: &NodeStatus, at: NodeLocation) -> Advice {
     // The other nodes refuse a node whose certificate has expired.
     if let Some(certificate) = &node.certificate
@@ -82,14 +125,17 @@ fn advice_for_silent_node(view: &ClusterView, node: &NodeStatus, at: NodeLocatio
     if let Some(peer) = view.moved.get(&NodeId(node.id)).cloned() {
         return Advice::SetAddress { at, peer };
     }
-    if at.process.is_none() {
-        Advice::AskIt { at }
-    } else if view.refused.iter().any(|id| view.name(*id) == node.name) {
+    let id = NodeId(node.id);
+    let refusal = node.disbelieved.iter().find(|report| report.is(OddityKind::TurnsAway));
+    let cause = refusal.map(|report| view.turn_away_cause(id, report));
+    let is_about_certificate =
+        matches!(cause, Some(OddityKind::IsRevoked | OddityKind::RefusesCertificate));
+    if view.refused.contains(&id) {
         Advice::Start { at }
-    } else if let Some(report) = node.disbelieved.iter().find(|odd| odd.is(OddityKind::TurnsAway)) {
+    } else if let Some(report) = refusal.filter(|_| at.process.is_some() || is_about_certificate) {
         let why = format!("{} cannot connect to it: {}", report.seen_by, report.what);
         Advice::CheckConfiguration { at, why }
-    } else if signs::is_probably_partitioned(view, NodeId(node.id)) {
+    } else if at.process.is_none() || signs::is_probably_partitioned(view, id) {
         Advice::AskIt { at }
     } else {
         Advice::Restart { at }

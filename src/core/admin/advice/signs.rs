@@ -13,7 +13,7 @@ use crate::types::NodeId;
 /// Tolerated clock difference. A heartbeat may have waited for some seconds, which looks like a clock that is behind.
 const CLOCK_SKEW_S_MAX: u64 = 30;
 /// A duplicate process of a member counts as running if it was seen this recently, since it connects more often.
-pub(in crate::admin) const TWIN_SEEN_S_MAX: f64 = 10.0;
+const TWIN_SEEN_S_MAX: f64 = 10.0;
 /// For how long a failed pack is mentioned.
 const FAILED_PACK_MENTIONED_US: u64 = 3_600_000_000;
 /// Conflicts are mentioned if there were this many recently, and they are this share of all transactions.
@@ -32,9 +32,7 @@ pub(super) fn advise_on_warning_signs(view: &ClusterView, status: &Status) -> Ve
         all_advice.push(Advice::ReadLog { name, why });
     }
     for node in status.nodes.iter().filter(|node| node.answering) {
-        let sightings = node.disbelieved.iter().filter(|oddity| {
-            oddity.is(OddityKind::Stranger) && oddity.seconds_ago < TWIN_SEEN_S_MAX
-        });
+        let sightings = node.disbelieved.iter().filter(|report| shows_twin(status, report));
         let newest = sightings.min_by(|one, other| one.seconds_ago.total_cmp(&other.seconds_ago));
         all_advice.extend(newest.map(|sighting| advise_stop_twin(node, sighting)));
     }
@@ -48,12 +46,27 @@ pub(super) fn advise_on_warning_signs(view: &ClusterView, status: &Status) -> Ve
     all_advice
 }
 
+/// Whether the report shows a second process that runs now. A node at the address of another member also gets the
+/// connections for that member, and takes their senders for such processes.
+pub(in crate::admin) fn shows_twin(status: &Status, report: &NodeAnomalyStatus) -> bool {
+    let peer = status.node(&report.seen_by).map_or("", |reporter| &reporter.addresses.peer);
+    let members_there =
+        status.nodes.iter().filter(|node| node.addresses.peer.eq_ignore_ascii_case(peer));
+    report.is(OddityKind::Stranger)
+        && report.seconds_ago < TWIN_SEEN_S_MAX
+        && members_there.count() < 2
+}
+
 /// Advice about a second process that claims to be `node`.
 pub(in crate::admin) fn advise_stop_twin(
     node: &NodeStatus,
     sighting: &NodeAnomalyStatus,
 ) -> Advice {
-    let why = format!("shows where a second process claims to be {}: stop that process", node.name);
+    let why = format!(
+        "shows where a second process claims to be {}. Stop it only if `packmaster status` there shows no master. \
+         Otherwise see \"A copy has become a second cluster\" in guides/trouble.md",
+        node.name
+    );
     Advice::ReadLog { name: sighting.seen_by.clone(), why }
 }
 
@@ -137,6 +150,6 @@ fn advise_on_failed_pack(view: &ClusterView, status: &Status) -> Option<Advice> 
 pub(super) fn is_probably_partitioned(view: &ClusterView, silent: NodeId) -> bool {
     let voters = view.raft_voters();
     let is_silent = |id: &&NodeId| view.fresh_beat(**id).is_none() && !view.refused.contains(id);
-    voters.iter().any(|by| view.silent_ms(*by, silent).is_some_and(|ms| ms < view.silence_ms / 2))
+    view.is_heard_only_by_others(silent)
         || 2 * voters.iter().filter(is_silent).count() > voters.len()
 }

@@ -77,3 +77,24 @@ fn values_from_nodes_cannot_add_commands_or_lines() {
     assert!(text.starts_with("df -h '$(reboot)[2J'  # on host3: n3"), "{text}");
     assert!(!text.contains('\n'), "{text}");
 }
+
+#[test]
+fn advice_for_a_pod_needs_only_kubectl() {
+    use packmaster_proto::control::Container;
+    use packmaster_proto::control::container::Manager;
+
+    let container =
+        Some(Box::new(Container { manager: Manager::Kubernetes.into(), name: "db-0".into() }));
+    let pod = || at(Some(Process { container: container.clone(), ..process("") }));
+    for advice in [
+        Advice::Start { at: pod() },
+        Advice::Restart { at: pod() },
+        Advice::FreeSpaceToStart { at: pod(), why: String::new() },
+        Advice::LookAtDirectory { at: pod(), why: String::new() },
+        Advice::VerifyFile { at: pod(), why: String::new() },
+    ] {
+        let text = advice.to_string();
+        assert!(text.starts_with("kubectl "), "{text}");
+        assert!(["system", "pid", "on host3"].iter().all(|word| !text.contains(word)), "{text}");
+    }
+}

@@ -24,8 +24,8 @@ impl Advice {
         use Advice::*;
         match self {
             FreeSpaceToStart { at, why } => at.check_space(format!(
-                "has stopped: {why}. It waits for free disk space when it restarts. Unless a supervisor such as \
-                 systemd has restarted it, run: {}",
+                "has stopped: {why}. It waits for free disk space when it restarts. Unless its supervisor \
+                 has restarted it, run: {}",
                 at.start_command()
             )),
             Start { at } if at.is_restarted_by_playground() => run(
@@ -35,7 +35,8 @@ impl Advice {
             Start { at } if at.process.is_none() => at.run(
                 at.start_command(),
                 "does not answer. Run this on its host, in the node's directory unless it is a service: the output \
-                 shows how to start the node",
+                 shows how to start the node. If its data directory is lost, follow \"A lost disk\" in \
+                 guides/trouble.md",
             ),
             Start { at } => {
                 let why = "does not answer: its port refuses connections, so it is not running";

@@ -90,6 +90,11 @@ pub fn parse_pack_step_durations(why: &str) -> Option<&str> {
     Some(why.split_once(": ")?.1)
 }
 
+/// Those durations without the sizes that follow them, which leave out the commits made during the pack.
+pub fn without_pack_sizes(durations: &str) -> &str {
+    durations.split_once("; ").map_or(durations, |(durations, _)| durations)
+}
+
 /// Whether the reason of an exit, or the end of a log, says that the node was removed. Neither `Action::Exit` nor the
 /// exit status tells that from a requested stop, and both are released.
 pub fn reports_removal(text: &str) -> bool {
@@ -131,12 +136,15 @@ pub fn report_of_older_node(status: &Status) -> StatusReport {
     let proxies = status.proxies.connected.iter();
     let proxy_versions =
         proxies.map(|proxy| ProxyVersion { name: proxy.name.clone(), version: None }).collect();
+    let (claims, grounds) = super::claims::of_older_node(status);
     StatusReport {
         status: status.clone(),
         explanation,
         steps: steps.collect(),
         proxy_versions,
         database_empty: false,
+        claims,
+        grounds,
     }
 }
 

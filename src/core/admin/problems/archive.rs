@@ -1,6 +1,6 @@
 //! The archive and backups. The limits are those of the alerts in `deploy/monitoring/alerts.yml`.
 
-use super::{Facts, Finding, advise_log};
+use super::{Facts, Finding, advise_log, copies};
 use crate::admin::status::backups::{ArchiveStatus, age, newest_archive_report};
 use crate::control::ARCHIVE_URL;
 use crate::next_step::{NextStep, ctl, quoted, run};
@@ -18,12 +18,13 @@ const VERIFIED_AGE_S_MAX: f64 = 90.0 * DAY_S;
 const GAP_REPORT_DURATION_US: u64 = 6 * 3_600_000_000;
 const BACKUP_AGE_S_MAX: f64 = 2.0 * DAY_S;
 
-/// The finding of `examine`, if the cluster has an archive.
+/// The finding of `examine`, if the cluster has an archive that it may write.
 fn findings_for_archive(
     facts: &Facts<'_>,
     examine: impl Fn(&ArchiveStatus) -> Option<Finding>,
 ) -> Vec<Finding> {
-    Vec::from_iter(facts.status.backups.archive.as_ref().and_then(examine))
+    let is_own = copies::find_copied_directories(facts).is_empty();
+    Vec::from_iter(facts.status.backups.archive.as_ref().filter(|_| is_own).and_then(examine))
 }
 
 /// The advice to read the log of the node that writes the archive.
@@ -43,6 +44,15 @@ fn archive_age_s(facts: &Facts<'_>) -> f64 {
 
 pub(super) fn find_archive_error(facts: &Facts<'_>) -> Vec<Finding> {
     findings_for_archive(facts, |archive| {
+        if newest_archive_report(facts.view)
+            .is_some_and(|report| !report.diverged_folder.is_empty())
+        {
+            let cause = archive.error.as_deref().unwrap_or("it has another history");
+            let text = format!("The archive gets NO commits of this database: {cause}.");
+            let why = "only if the archive is meant for this database. In a copy, such as a staging site, use `copy \
+                new-database` instead";
+            return Some(Finding::new(text, ctl("copy take-back-archive", why)));
+        }
         let place = archive.node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default();
         let text = format!("The archive has an error{place} ({}).", archive.error.as_ref()?);
         let why = "shows the attempts. Check that the archive's store is reachable, has space, and accepts the keys";

@@ -1,16 +1,14 @@
 //! Data that is damaged, lost, or not where it should be.
 
-use packmaster_proto::control::{Imported, LostEnd};
+use packmaster_proto::control::{Imported, LostEnd, Member};
 
 use super::nodes::findings_per_member;
 use super::{Facts, Finding, advise_log};
 use crate::admin::advice::Advice;
 use crate::admin::listings::past::pre_restore_files_to_keep;
 use crate::admin::model::NodeStatus;
+use crate::admin::status::claims::{has_proxy_seen_loss, has_recent_local_loss, recent_lost_end};
 use crate::next_step::{ctl, quoted, run};
-
-/// Nobody can undo a loss, so it is a problem for this long. The alert `PackmasterTransactionsLost` lasts as long.
-const LOSS_REPORT_DURATION_US: u64 = 3_600_000_000;
 
 pub(super) fn find_removed_data_files(facts: &Facts<'_>) -> Vec<Finding> {
     findings_per_member(facts, |node| {
@@ -35,9 +33,8 @@ pub(super) fn find_differing_pack_results(facts: &Facts<'_>) -> Vec<Finding> {
 
 pub(super) fn find_lost_transactions(facts: &Facts<'_>) -> Vec<Finding> {
     let view = facts.view;
-    let is_recent = |wall_us| view.now_wall_us.abs_diff(wall_us) < LOSS_REPORT_DURATION_US;
     let mut findings = Vec::new();
-    if view.state.losses.iter().any(|loss| is_recent(loss.at_wall_us)) {
+    if has_recent_local_loss(view) {
         let count = view.state.lost_transactions;
         findings.push(Finding::new(
             format!(
@@ -46,14 +43,24 @@ pub(super) fn find_lost_transactions(facts: &Facts<'_>) -> Vec<Finding> {
             ctl("orphans list", "shows the files that contain the lost transactions"),
         ));
     }
-    let last_restore = view.state.restores.as_ref().and_then(|restores| restores.done.last());
     for (member, beat) in view.fresh_beats() {
-        if let Some(lost) = beat.report().files.as_ref().and_then(|files| files.lost_end)
-            && is_recent(lost.at_wall_us)
-            && last_restore.is_none_or(|restore| restore.generation <= lost.generation)
-        {
-            findings.push(describe_lost_end(&member.name, lost));
-        }
+        findings
+            .extend(recent_lost_end(view, beat).map(|lost| describe_lost_end(&member.name, lost)));
+    }
+    if has_proxy_seen_loss(view) {
+        findings.push(Finding::new(
+            "A proxy has seen committed transactions that the cluster no longer has: disks were reset to an earlier \
+             state.",
+            ctl("orphans list", "a node whose disk was not reset keeps the lost transactions there when it returns"),
+        ));
+    }
+    for (Member { name, .. }, count) in view.sole_voter_copies() {
+        let Some(count @ 1..) = count else { continue };
+        let text = format!(
+            "{name} has acknowledged commits alone that the cluster does NOT have (up to {count}). They are only in \
+             the data file of {name}."
+        );
+        findings.push(Finding::new(text, facts.advice_about(name)).about(name));
     }
     findings
 }

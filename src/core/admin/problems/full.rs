@@ -34,7 +34,7 @@ pub(super) fn find_all_commits_refused(facts: &Facts<'_>) -> Vec<Finding> {
 
 pub(super) fn find_large_commit_refused(facts: &Facts<'_>) -> Vec<Finding> {
     match facts.view.smallest_refused_commit_bytes() {
-        Some(bytes @ 1..) => vec![refused_commits_finding(facts, bytes)],
+        Some(bytes @ 1..) => vec![refused_commits_finding(facts, bytes).advise_first()],
         _ => Vec::new(),
     }
 }

@@ -7,7 +7,10 @@ use crate::admin::advice::{Advice, advise_on_endless_pack};
 use crate::admin::model::NodeStatus;
 use crate::admin::render::glance::recent_latency_ms;
 use crate::admin::render::{format_ms_whole, milliseconds};
+use crate::durus::COMMITS_IN_MEMORY;
+use crate::durus::memory::describe_oversized;
 use crate::next_step::ctl;
+use crate::types::bytes_text;
 
 /// The limit of the alert `PackmasterPackSlow`.
 const SLOW_PACK_THRESHOLD_MS: u64 = 6 * 3_600_000;
@@ -71,6 +74,39 @@ pub(super) fn find_awaited_turns(facts: &Facts<'_>) -> Vec<Finding> {
     };
     let stalls = facts.view.fresh_beats().filter_map(|(_, beat)| beat.report().turn_stall.as_ref());
     stalls.map(finding).collect()
+}
+
+/// The cluster works, and one client could cause this at will. So this is no warning.
+pub(super) fn find_oversized_commit(facts: &Facts<'_>) -> Vec<Finding> {
+    let commits =
+        facts.view.fresh_beats().filter_map(|(_, beat)| beat.report().oversized_commit.as_ref());
+    let finding = |commit| {
+        let text = format!(
+            "In the last 10 minutes, a commit of {}. Split it, or raise that memory limit.",
+            describe_oversized(commit)
+        );
+        Finding::new(text, ctl("log", "shows when commits were refused for their size"))
+    };
+    commits.max_by_key(|commit| commit.bytes).map(finding).into_iter().collect()
+}
+
+/// An administrator has chosen that value, so this is no warning.
+pub(super) fn find_high_commit_limits(facts: &Facts<'_>) -> Vec<Finding> {
+    let findings = facts.view.fresh_beats().filter_map(|(member, beat)| {
+        let limit = beat.report().process.as_ref()?.memory.as_ref()?;
+        if limit.commit_bytes <= limit.bytes / COMMITS_IN_MEMORY {
+            return None;
+        }
+        let name = &member.name;
+        let [allowed, memory] = [limit.commit_bytes, limit.bytes].map(bytes_text);
+        let text = format!(
+            "{name} allows commits of {allowed} (limits.transaction_bytes_max), and may be killed at its memory limit \
+             of {memory}."
+        );
+        let why = "shows whether masters have died. If so, remove that key or raise the limit";
+        Some(Finding::new(text, ctl("history", why)).about(name))
+    });
+    findings.collect()
 }
 
 /// The status knows only the last seconds, and bursts of conflicts are normal. So this is no warning.

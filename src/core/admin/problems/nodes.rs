@@ -3,7 +3,7 @@
 use super::{Facts, Finding, advise_log};
 use crate::admin::advice::Advice;
 use crate::admin::model::words::NodeRole;
-use crate::admin::model::{NodeStatus, Verdict};
+use crate::admin::model::{Certainty, NodeStatus, Verdict};
 use crate::admin::status::safety::{self, DegradedReason};
 use crate::admin::status::summary::degraded_reason_text;
 use crate::types::NodeId;
@@ -12,8 +12,12 @@ pub(super) fn find_cluster_unavailable(facts: &Facts<'_>) -> Vec<Finding> {
     if facts.status.verdict != Verdict::Unavailable {
         return Vec::new();
     }
-    let advice = facts.advice.first().unwrap_or(&Advice::ReadHistory).step();
-    vec![Finding::new("The cluster is unavailable.", advice).omit_from_summary()]
+    let advice = facts.advice.first().unwrap_or(&Advice::ReadHistory).step_in(facts.view);
+    let text = match facts.claims.takes_commits {
+        Certainty::Disproved => "The cluster is unavailable.".to_owned(),
+        _ => format!("{} sees no master that takes commits.", facts.status.answered_by),
+    };
+    vec![Finding::new(text, advice).omit_from_summary()]
 }
 
 /// A finding for each member of which `describe` says something. The text follows the member's name.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use packmaster_proto::control::OddityKind;
 
 use super::{Facts, Finding, advise_log};
-use crate::admin::advice::{Advice, TWIN_SEEN_S_MAX, advise_stop_twin};
+use crate::admin::advice::{Advice, advise_stop_twin, shows_twin};
 use crate::admin::model::{NodeAnomalyStatus, NodeStatus, Status};
 use crate::admin::status::authority;
 use crate::next_step::run;
@@ -88,7 +88,7 @@ pub(super) fn find_refused_connections(facts: &Facts<'_>) -> Vec<Finding> {
 pub(super) fn find_duplicate_nodes(facts: &Facts<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (node, report) in newest_anomaly_per_member(facts.status, OddityKind::Stranger) {
-        if report.seconds_ago < TWIN_SEEN_S_MAX {
+        if shows_twin(facts.status, report) {
             let text = format!(
                 "Another process that claims to be {} was refused: {}, reported by {} {:.0} s ago.",
                 node.name, report.what, report.seen_by, report.seconds_ago

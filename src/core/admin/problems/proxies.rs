@@ -28,7 +28,7 @@ pub(super) fn find_proxies_not_ready(facts: &Facts<'_>) -> Vec<Finding> {
             Cause::NoMajority => ": its master has no majority",
             Cause::NoData => ": it gets no data, although nodes answer its pings",
             Cause::OtherCause => "",
-            Cause::Silent => return None,
+            Cause::Silent | Cause::FormerVoters => return None,
         };
         let advice = "shows how the proxy sees each node. If the cluster is available, check the firewalls and the MTU \
             between that host and the nodes";
@@ -48,7 +48,30 @@ pub(super) fn find_silent_proxies(facts: &Facts<'_>) -> Vec<Finding> {
         proxy_finding(name, format!("No node hears the proxy {name} any more."), why)
     };
     let causes = trouble_cause_by_proxy(facts).into_iter();
-    causes.filter(|(_, cause)| *cause == Cause::Silent).map(finding).collect()
+    causes
+        .filter(|(name, cause)| *cause == Cause::Silent && !name.is_empty())
+        .map(finding)
+        .collect()
+}
+
+/// Without any proxy, the applications that have used one are probably down. A proxy that is stopped leaves.
+pub(super) fn find_last_proxy_gone(facts: &Facts<'_>) -> Vec<Finding> {
+    let causes = trouble_cause_by_proxy(facts);
+    let are_all_silent = !causes.is_empty() && causes.values().all(|cause| *cause == Cause::Silent);
+    if !are_all_silent
+        || !facts.status.proxies.connected.is_empty()
+        || facts.status.verdict == Verdict::Unavailable
+    {
+        return Vec::new();
+    }
+    let name = causes.into_keys().rfind(|name| !name.is_empty()).unwrap_or("the application");
+    let why = "shows whether the proxy runs, and how to start it. If it is no longer needed, this warning ends after \
+        10 minutes";
+    let advice = run("packmaster proxy status", why).on(format!("the host of {name}"));
+    vec![Finding::new(
+        "No proxy is connected, and the last one has vanished without being stopped.",
+        advice,
+    )]
 }
 
 pub(super) fn find_proxies_of_other_cluster(facts: &Facts<'_>) -> Vec<Finding> {

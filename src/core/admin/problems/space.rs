@@ -166,7 +166,12 @@ pub(super) fn find_outdated_files_in_the_way(facts: &Facts<'_>) -> Vec<Finding> 
         let at = NodeLocation::new(facts.view, member);
         let why = "then fetches the packed file. /var/tmp must be on another file system";
         let why = format!("{why}, with {} free", bytes(beat.file_bytes));
-        let advice = at.run(at.move_data_file_command(beat.written_seq), why);
+        let advice = match at.quoted_pod() {
+            Some(_) => at.check_space(
+                "needs a larger volume: see \"Grow the volumes\" in guides/kubernetes.md",
+            ),
+            None => at.run(at.move_data_file_command(beat.written_seq), why),
+        };
         Some(Finding::new(text, advice).about(&member.name))
     };
     facts.view.fresh_beats().filter_map(finding).collect()

@@ -3,10 +3,9 @@
 use super::shell::printable;
 use super::{format_ms_whole, milliseconds};
 use crate::admin::model::words::NodeRole;
-use crate::admin::model::{NodeStatus, Status, StatusReport, Verdict};
+use crate::admin::model::{Certainty, DataSafety, Grounds, NodeStatus, StatusReport, Verdict};
 use crate::admin::status::backups;
-use crate::admin::status::summary::{has_single_data_voter, is_majority_damaged, learners_apart};
-use crate::replication::quorum::Durability;
+use crate::admin::status::summary::learners_apart;
 
 /// The headings for [`row`]. The column `age` shows how old the other figures in the row are.
 pub const COLUMNS: [&str; 8] = ["node", "role", "seq", "lag", "clients", "commit", "age", "state"];
@@ -15,15 +14,22 @@ pub const COLUMNS: [&str; 8] = ["node", "role", "seq", "lag", "clients", "commit
 const LATENCY_AGE_MS_MAX: u64 = 1500;
 
 /// The verdict, whether the data is safe, and what to run. A command that does not fit is left to the lines below.
-pub fn headline(StatusReport { status, steps, .. }: &StatusReport, width: usize) -> String {
+pub fn headline(report: &StatusReport, width: usize) -> String {
+    let StatusReport { status, steps, claims, grounds, .. } = report;
     let (verdict, verb) = match status.verdict {
         Verdict::Healthy if status.needs_attention() => ("Healthy but NEEDS ATTENTION", "Run"),
         Verdict::Healthy => ("Healthy", "Next"),
         Verdict::Degraded => ("DEGRADED", "Run"),
-        Verdict::Unavailable => ("UNAVAILABLE", "Run"),
+        Verdict::Unavailable if claims.takes_commits == Certainty::Disproved => {
+            ("UNAVAILABLE", "Run")
+        }
+        Verdict::Unavailable => ("UNAVAILABLE here", "Run"),
     };
-    let safety = data_safety_text(status);
+    let safety = data_safety_text(grounds);
     let verdict = match (learners_apart(status), status.verdict) {
+        _ if grounds.exclusion.is_some() => {
+            printable(&format!("{} TAKES NO PART.", status.answered_by))
+        }
         (Some(apart), Verdict::Healthy) => {
             return printable(&format!("{verdict}, {safety}, but {apart} in sync."));
         }
@@ -39,25 +45,16 @@ pub fn headline(StatusReport { status, steps, .. }: &StatusReport, width: usize)
     if line.chars().count() <= width { line } else { verdict + " See `next` below." }
 }
 
-/// Data is called safe only if the nodes that answer must have every acknowledged commit.
-pub fn data_safety_text(status: &Status) -> &'static str {
-    let is_voter = |node: &&NodeStatus| node.is_data_voter() || node.is(NodeRole::BecomingLearner);
-    let voters = || status.nodes.iter().filter(is_voter);
-    let sound = voters()
-        .filter(|node| node.answering && node.quarantined.is_none() && !node.has_no_votes)
-        .count();
-    if status.has_durability(Durability::Local) || status.durability_now.only_on_master > 0 {
-        "newest commits AT RISK"
-    } else if status.verdict == Verdict::Unavailable
-        && (status.generation.is_none() || 2 * sound < voters().count())
-    {
-        "data depends on missing nodes"
-    } else if is_majority_damaged(status) {
-        "data may be DAMAGED"
-    } else if status.nodes.len() == 1 || has_single_data_voter(status) {
-        "data has one copy only"
-    } else {
-        "data is safe"
+/// The claim `commits_are_safe` in a few words.
+pub fn data_safety_text(grounds: &Grounds) -> &'static str {
+    match grounds.data {
+        DataSafety::OnMajority | DataSafety::OnRunningVoters => "data is safe",
+        DataSafety::OneCopy => "data has one copy only",
+        DataSafety::AtRisk => "newest commits AT RISK",
+        DataSafety::Damaged => "data may be DAMAGED",
+        DataSafety::Lost => "commits are LOST",
+        DataSafety::Unconfirmed if grounds.exclusion.is_some() => "not known here",
+        DataSafety::Unconfirmed => "data depends on missing nodes",
     }
 }
 

@@ -5,7 +5,7 @@ use comfy_table::{Attribute, Cell, Color, ColumnConstraint, Table, TableComponen
 use super::{OUTPUT_COLUMNS, bytes, plain_table, shorten};
 use crate::admin::model::words::NodeRole;
 use crate::admin::model::{
-    NodePackProgress, NodeStatus, PackStatus, Status, StatusReport, Verdict,
+    Certainty, DataSafety, NodePackProgress, NodeStatus, PackStatus, Status, StatusReport, Verdict,
 };
 use crate::admin::problems::Problem;
 use crate::admin::render::shell::printable;
@@ -92,7 +92,7 @@ fn text_below_node_table(
         ));
     }
     if is_full || status.if_master_died.winner.is_none() {
-        out += &failover_forecast_lines(status);
+        out += &failover_forecast_lines(report);
     }
     out += &status.durability_now.risk_lines(&status.durability);
     if is_full {
@@ -201,9 +201,20 @@ fn node_table(status: &Status) -> Table {
         let cells = [name.add_attribute(Attribute::Bold)].into_iter().chain(figures);
         table.add_row(cells.chain([state.fg(node_state_colour(node))]));
     }
+    super::keep_names_whole(&mut table);
     // Only the columns with text may wrap, not those with figures.
     for figures in table.column_iter_mut().skip(2).take(5) {
         figures.set_constraint(ColumnConstraint::ContentWidth);
+    }
+    // Very long names take the place of the last figures.
+    for index in (3..7).rev() {
+        if table.lines().all(|line| line.matches('─').count() <= OUTPUT_COLUMNS) {
+            break;
+        }
+        table
+            .column_mut(index)
+            .expect("a column of figures")
+            .set_constraint(ColumnConstraint::Hidden);
     }
     table
 }
@@ -222,6 +233,7 @@ pub fn members(status: &Status) -> Table {
             [name.as_str(), &id, disk, role, &priority, &addresses.peer, &addresses.durus, state];
         table.add_row(cells.map(printable));
     }
+    super::keep_names_whole(&mut table);
     table
 }
 
@@ -299,6 +311,7 @@ pub fn pack_progress_table(pack: &PackStatus) -> Table {
             node.seconds_left.map_or("-".to_owned(), age),
         ]);
     }
+    super::keep_names_whole(&mut table);
     table
 }
 
@@ -320,21 +333,25 @@ fn format_byte_rate(bytes_per_s: u64) -> String {
     format!("{}/s", bytes(bytes_per_s))
 }
 
-fn failover_forecast_lines(status: &Status) -> String {
+fn failover_forecast_lines(StatusReport { status, claims, grounds, .. }: &StatusReport) -> String {
     let fate = &status.if_master_died;
     let Some(master) = &status.master else { return String::new() };
-    if status.nodes.len() == 1 {
+    if status.nodes.len() == 1 || grounds.exclusion.is_some() {
         return String::new();
     }
-    let mut line = match &fate.winner {
-        Some(winner) => format!("if {master} died, {winner} would take over"),
-        None => format!("if {master} died, NO node could take over"),
+    let mut line = match (claims.has_successor, &fate.winner) {
+        (Certainty::Proved, Some(winner)) => format!("if {master} died, {winner} would take over"),
+        (Certainty::Disproved, _) => format!("if {master} died, NO node could take over"),
+        _ => format!("if {master} died, NO node is known to take over"),
     };
     match fate.transactions_at_risk {
         0 if status.nodes.iter().all(|node| !node.is(NodeRole::Slave)) => {
             line.push_str(", and commits would be LOST with its disk")
         }
-        0 => line.push_str(", and no acknowledged commit would be lost"),
+        0 if grounds.data == DataSafety::OnMajority => {
+            line.push_str(", and no acknowledged commit would be lost")
+        }
+        0 => {}
         n => line.push_str(&format!(", and {n} ACKNOWLEDGED COMMITS would be LOST")),
     }
     for other in &fate.others {

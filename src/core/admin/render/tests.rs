@@ -144,7 +144,7 @@ fn the_first_line_says_whether_data_is_safe_and_what_to_run() {
     (told.verdict, told.nodes[1].answering) = (Verdict::Unavailable, false);
     told.nodes[1].name = "database-7.frankfurt.example.com".into();
     (told.nodes[1].seq, told.nodes[1].state) = (12_345_678_901, "failing: it is slow ".repeat(9));
-    assert_eq!(first(&told), "UNAVAILABLE, data depends on missing nodes. See `next` below.");
+    assert_eq!(first(&told), "UNAVAILABLE here, data depends on missing nodes. See `next` below.");
     assert!(status(&told).contains("12345678901"));
     (told.verdict, told.durability, told.next) = (Verdict::Healthy, "local".into(), vec![]);
     assert_eq!(
@@ -295,4 +295,21 @@ fn units_are_for_people() {
 fn the_check_codes_are_those_of_monitoring_plugins() {
     let codes = [Verdict::Healthy, Verdict::Degraded, Verdict::Unavailable].map(check_code);
     assert_eq!(codes, [0, 1, 2]);
+}
+
+#[test]
+fn no_table_breaks_a_name() {
+    for name in ["packmaster-0", "shop-production-packmaster-in-zone-b-0"] {
+        let mut told = three();
+        told.nodes[0].name = name.into();
+        told.nodes[1].state =
+            format!("fetching a long and slow base from {name}, and waiting for its disk");
+        let full = super::render_full_status(&report_of_older_node(&told));
+        for text in [full, members(&told).set_width(60).to_string()] {
+            assert!(
+                text.contains(&format!("\n {name} ")) && text.contains(&format!(" {name},")),
+                "{text}"
+            );
+        }
+    }
 }

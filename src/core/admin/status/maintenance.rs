@@ -82,8 +82,12 @@ pub(in crate::admin) fn add_resume_and_undrain_advice(
     view: &ClusterView,
     all_advice: &mut Vec<Advice>,
 ) {
+    // These commands need Raft.
+    if view.raft_leader.is_none() {
+        return;
+    }
     let master = view.mastership().map(|elect| elect.master);
-    let blocks = master.is_some() && view.serving_master().is_none() && view.raft_leader.is_some();
+    let blocks = master.is_some() && view.serving_master().is_none();
     let mut add = |is_urgent: bool, advice| {
         all_advice.insert(if is_urgent { 0 } else { all_advice.len() }, advice)
     };

@@ -1,4 +1,4 @@
-//! Determines whether the data is safe, how many failures the cluster survives, and which node would take over.
+//! Determines whether commits work, how many failures the cluster survives, and which node would take over.
 //!
 //! Unknown counts as bad: a cluster is healthy only if nothing is wrong. Everything that can be wrong is a
 //! [`DegradedReason`], and both the verdict and the sentence that explains it are made from these, so they always
@@ -7,8 +7,8 @@
 use packmaster_proto::control::{Beat, FenceCommand, Member, Reason};
 
 use super::certificate::certificate;
-use super::durability;
 use super::lag::{compute_lag, reported_tip};
+use super::{durability, exclusion};
 use crate::admin::model::{IfMasterDied, PassedOverCandidate, Verdict};
 use crate::admin::view::ClusterView;
 use crate::control::Role;
@@ -51,29 +51,42 @@ pub(in crate::admin) enum DegradedReason {
     NoRaftLeader,
     /// Failover is paused, so no other master would be elected automatically.
     Paused,
+    /// A proxy has served later voters than this node knows.
+    FormerVoters,
 }
 
 pub(super) fn health_verdict(view: &ClusterView) -> Verdict {
-    let commits_wait = !durability::durability_status(view).waits_for.is_empty();
-    // With durability `local`, stalled replication alone does not stop commits.
-    let is_local = view.durability() == Durability::Local;
-    let counts =
-        |id: &NodeId| view.in_step(*id) || (is_local && view.stalled_from_master(*id).is_some());
-    let has_majority = view.voters().into_iter().filter(counts).count() >= view.majority();
-    let commits_stop =
-        commits_wait || view.is_master_stalled() || view.smallest_refused_commit_bytes() == Some(0);
-    if view.serving_master().is_none() || !has_majority || commits_stop {
+    if !can_commit(view) {
         Verdict::Unavailable
-    } else if degraded_reasons(view).is_empty() {
+    } else if degraded_reasons(view).is_empty() && exclusion::of_answering_node(view).is_none() {
         Verdict::Healthy
     } else {
         Verdict::Degraded
     }
 }
 
+/// Whether the heartbeats show a master that takes commits.
+pub(super) fn can_commit(view: &ClusterView) -> bool {
+    let Some(master) = view.serving_master() else { return false };
+    let commits_wait = !durability::durability_status(view).waits_for.is_empty();
+    // With durability `local`, stalled replication alone does not stop commits.
+    let is_local = view.durability() == Durability::Local;
+    // A slave stays in sync by its own account when it and the master no longer hear each other.
+    let broken = view.broken_links();
+    let follows =
+        |id: NodeId| view.in_step(id) && !broken.contains(&[id.min(master), id.max(master)]);
+    let counts =
+        |id: &NodeId| follows(*id) || (is_local && view.stalled_from_master(*id).is_some());
+    let has_majority = view.voters().into_iter().filter(counts).count() >= view.majority();
+    let commits_stop =
+        commits_wait || view.is_master_stalled() || view.smallest_refused_commit_bytes() == Some(0);
+    has_majority && !commits_stop
+}
+
 /// Everything that is wrong, the most important first.
 pub(in crate::admin) fn degraded_reasons(view: &ClusterView) -> Vec<DegradedReason> {
     let mut found = disk_space_degraded_reasons(view);
+    found.extend(view.has_outdated_members().then_some(DegradedReason::FormerVoters));
     for node in view.voters() {
         if !view.in_step(node) {
             found.push(DegradedReason::NotInStep(node));
@@ -138,7 +151,7 @@ fn disk_space_degraded_reasons(view: &ClusterView) -> Vec<DegradedReason> {
 }
 
 /// How many transactions and bytes this node is missing, if it counts as behind.
-fn lag_if_far_behind(view: &ClusterView, node: NodeId) -> Option<(u64, u64)> {
+pub(super) fn lag_if_far_behind(view: &ClusterView, node: NodeId) -> Option<(u64, u64)> {
     let lag = compute_lag(view, node, view.fresh_beat(node)?);
     let is_behind = lag.transactions > LAG_TRANSACTIONS_MAX || lag.bytes > LAG_BYTES_MAX;
     is_behind.then_some((lag.transactions, lag.bytes))
@@ -146,7 +159,7 @@ fn lag_if_far_behind(view: &ClusterView, node: NodeId) -> Option<(u64, u64)> {
 
 /// How many more nodes may fail without stopping commits, if the worst ones fail.
 pub(super) fn tolerable_failure_count(view: &ClusterView) -> u32 {
-    if health_verdict(view) == Verdict::Unavailable {
+    if !can_commit(view) || exclusion::of_answering_node(view).is_some() {
         return 0;
     }
     // If the master fails, no other one can be elected.
@@ -157,20 +170,27 @@ pub(super) fn tolerable_failure_count(view: &ClusterView) -> u32 {
     if view.durability() == Durability::All {
         return 0;
     }
+    spare_voters_without(view, &[]).unwrap_or(0) as u32
+}
+
+/// How many more voters may fail after those in `failed`. None if commits would stop already.
+pub(super) fn spare_voters_without(view: &ClusterView, failed: &[NodeId]) -> Option<usize> {
+    let mut in_step = view.in_sync_voters();
+    in_step.retain(|id| !failed.contains(id));
     // Commits would wait for a node that is far behind.
-    let in_step = view.in_sync_voters();
     let full = view.voters_without_space(0);
     let is_near = |id: &&NodeId| lag_if_far_behind(view, **id).is_none() && !full.contains(id);
     let near = in_step.iter().filter(is_near).count();
     // The worst case: the nodes that could replace the master fail first.
     let members = in_step.iter().filter_map(|id| view.member(*id));
     let heirs = members.filter(|member| check_eligible(view, member).is_ok());
-    let raft = VoterCounts::count(&view.raft_voters(), |id| view.takes_part(*id));
+    let raft =
+        VoterCounts::count(&view.raft_voters(), |id| view.takes_part(*id) && !failed.contains(id));
     let data = VoterCounts { total: view.voters().len(), working: near };
-    let spare = quorums::tolerated_failures(raft, data, view.may_drop_data_voters()).unwrap_or(0);
+    let spare = quorums::tolerated_failures(raft, data, view.may_drop_data_voters())?;
     // At worst, a broken link is like the failure of one of its ends.
     let spare = spare.saturating_sub(view.broken_links().len());
-    spare.min(heirs.count().saturating_sub(1)) as u32
+    Some(spare.min(heirs.count().checked_sub(1)?))
 }
 
 pub(super) fn check_eligible(view: &ClusterView, member: &Member) -> Result<(), IneligibleReason> {
@@ -193,6 +213,9 @@ pub(super) fn predict_failover(view: &ClusterView) -> IfMasterDied {
         let beat = view.fresh_beat(NodeId(member.id)).ok_or(IneligibleReason::Silent);
         let facts = view.eligibility_facts(member);
         match beat.and_then(|beat| check_electable(&facts, beat).map(|()| beat)) {
+            Ok(beat) if !beat.takes_part => {
+                others.push(passed_over(NodeId(member.id), "it does not take part yet".to_owned()))
+            }
             Ok(beat) => candidates.push(candidate_rank(view, member, beat, greatest)),
             Err(why) => others.push(passed_over(NodeId(member.id), why.to_string())),
         }
@@ -205,6 +228,9 @@ pub(super) fn predict_failover(view: &ClusterView) -> IfMasterDied {
         }
     }
     let prevented = match &reports {
+        _ if exclusion::of_answering_node(view).is_some() => {
+            Some("the node that was asked cannot know")
+        }
         _ if view.is_failover_paused() => {
             Some("elections are paused; otherwise it would take over")
         }
@@ -241,15 +267,15 @@ fn counted_election_reports(
     view: &ClusterView,
     master: Option<NodeId>,
 ) -> Option<Vec<(NodeId, &Beat)>> {
-    let voters = view.voters().into_iter().filter(|&id| Some(id) != master);
+    let votes = |id: &NodeId| Some(*id) != master && view.takes_part(*id);
+    let voters = view.voters().into_iter().filter(votes);
     let fresh = voters.filter_map(|id| Some((id, view.fresh_beat(id)?)));
     let all: Vec<_> =
         fresh.filter(|(_, beat)| counts(beat, view.agreed_generation_and_base())).collect();
     let sound: Vec<_> =
         all.iter().copied().filter(|(_, beat)| harmful_damage(beat).is_none()).collect();
-    let raft =
-        VoterCounts::count(&view.raft_voters(), |id| Some(*id) != master && view.takes_part(*id));
-    if view.may_drop_data_voters() && 2 * raft.working <= raft.total {
+    let raft = VoterCounts::count(&view.raft_voters(), votes);
+    if 2 * raft.working <= raft.total {
         return None;
     }
     if sound.len() >= view.election_reports_needed() {

@@ -3,10 +3,10 @@
 use packmaster_proto::control::Imported;
 use packmaster_proto::first_clause;
 
+use super::exclusion;
 use super::safety::{self, DegradedReason};
-use crate::admin::advice::is_replaced_by_rescue;
 use crate::admin::model::words::NodeRole;
-use crate::admin::model::{NodeStatus, Status, Verdict};
+use crate::admin::model::{Certainty, Claims, DataSafety, Grounds, NodeStatus, Status, Verdict};
 use crate::admin::render;
 use crate::admin::render::shell::quoted;
 use crate::admin::view::ClusterView;
@@ -24,33 +24,123 @@ pub(in crate::admin) enum Place {
     BelowHeadline,
 }
 
-/// Whether the data is safe and how many more failures the cluster survives, in one line.
-pub(super) fn summary_line(view: &ClusterView, status: &Status, place: Place) -> String {
-    let safety = safety_and_redundancy_text(status, place);
-    let (verdict, mut line) = match status.verdict {
-        Verdict::Healthy => ("Healthy: ", healthy_summary(status, &safety)),
-        Verdict::Degraded => ("Degraded: ", degraded_summary(view, status, &safety)),
-        Verdict::Unavailable => unavailable_summary(view, status),
+/// What a summary is made of. Each sentence that reassures needs a claim that is proved.
+pub(super) struct Summary<'a> {
+    pub view: &'a ClusterView,
+    pub status: &'a Status,
+    pub claims: Claims,
+    pub grounds: &'a Grounds,
+}
+
+impl Summary<'_> {
+    /// Whether the data is safe and how many more failures the cluster survives, in one line.
+    pub(super) fn line(&self, place: Place) -> String {
+        let Summary { view, status, .. } = *self;
+        if let Some(exclusion) = self.grounds.exclusion {
+            return exclusion::summary(view, status, exclusion);
+        }
+        let safety = match (place, self.grounds.data) {
+            (Place::BelowHeadline, DataSafety::OnMajority) => self.redundancy_sentence(),
+            _ => format!("{} {}", self.data_sentence(), self.redundancy_sentence()),
+        };
+        let (verdict, mut line) = match status.verdict {
+            Verdict::Healthy => ("Healthy: ", healthy_summary(status, &safety)),
+            Verdict::Degraded => ("Degraded: ", degraded_summary(view, status, &safety)),
+            Verdict::Unavailable => unavailable_summary(self),
+        };
+        if place == Place::Alone {
+            line.insert_str(0, verdict);
+        } else if status.verdict == Verdict::Unavailable {
+            // The other summaries begin with a node's name.
+            line[..1].make_ascii_uppercase();
+        }
+        if status.verdict == Verdict::Degraded {
+            line.extend(learners_apart(status).map(|apart| format!(" Also, {apart} in sync.")));
+        }
+        if status.verdict == Verdict::Unavailable {
+            line.extend(stalled_links_sentence(view));
+            line.extend(postponed_election_sentence(view, status));
+        }
+        line.extend(interrupted_pack_sentence(view));
+        if view.is_failover_paused() {
+            line.insert_str(0, "PAUSED (no automatic failover). ");
+        }
+        line.extend(recent_import_sentence(view));
+        line
+    }
+
+    /// Where the acknowledged commits are.
+    fn data_sentence(&self) -> String {
+        let status = self.status;
+        let is_available = self.claims.takes_commits == Certainty::Proved;
+        let sentence = match self.grounds.data {
+            DataSafety::OnMajority if is_available && status.has_durability(Durability::All) => {
+                "Data is safe: every acknowledged commit is on every voter."
+            }
+            DataSafety::OnMajority if is_available => {
+                "Data is safe: every acknowledged commit is on a majority."
+            }
+            DataSafety::OnMajority | DataSafety::OnRunningVoters => {
+                "No acknowledged commit is lost: the voters that answer have them all."
+            }
+            DataSafety::OneCopy => "There is no second copy: only the master has all data.",
+            DataSafety::AtRisk if !status.has_durability(Durability::Local) => {
+                "Durability was local: some acknowledged commits may be only on the master of that time."
+            }
+            DataSafety::AtRisk if is_available => &local_risk_sentence(status),
+            DataSafety::AtRisk => {
+                "Durability is local: commits that only a failed master had would be lost."
+            }
+            DataSafety::Damaged => {
+                "Most nodes have unrepaired damaged blocks, or are missing. A block that is damaged on every node \
+                 cannot be read."
+            }
+            DataSafety::Lost => "Some acknowledged commits are not in the database.",
+            DataSafety::Unconfirmed if is_available => {
+                "Some acknowledged commits may not be in the database."
+            }
+            DataSafety::Unconfirmed if status.epoch == 0 => {
+                "If this cluster has run before, keep its old disks."
+            }
+            DataSafety::Unconfirmed if self.view.voters().len() == 1 && status.nodes.len() > 1 => {
+                "There is no second copy: all data depends on the disk of the last master."
+            }
+            DataSafety::Unconfirmed => {
+                "Some acknowledged commits may be only on disks that are missing or damaged: keep those disks."
+            }
+        };
+        sentence.to_owned()
+    }
+
+    /// How many more failures the cluster survives.
+    fn redundancy_sentence(&self) -> String {
+        let together = self.grounds.voters_on_one_host.join(" and ");
+        let sentence = match (self.claims.survives_failure, self.status.survives_failures) {
+            _ if self.status.nodes.len() == 1 => "A single node survives no failure.",
+            (Certainty::Proved, 1) => "The cluster survives one more failure.",
+            (Certainty::Proved, count) => &format!("The cluster survives {count} more failures."),
+            _ if !together.is_empty() => &format!("Commits stop if the host of {together} fails."),
+            _ if has_exactly_two_voters(self.status) => {
+                "Two voters are not safer than one: commits stop if either fails. Add a third, or a witness, on a host \
+                 of its own."
+            }
+            (Certainty::Disproved, _) => "The cluster survives no further failure.",
+            (Certainty::Unknown, _) => "A further failure may stop commits.",
+        };
+        sentence.to_owned()
+    }
+}
+
+fn local_risk_sentence(status: &Status) -> String {
+    let now = &status.durability_now;
+    let risk = status.if_master_died.transactions_at_risk.max(now.only_on_master);
+    let oldest = match now.only_on_master {
+        0 => String::new(),
+        _ => format!(" (the oldest for {} ms)", now.only_on_master_ms),
     };
-    if place == Place::Alone {
-        line.insert_str(0, verdict);
-    } else if status.verdict == Verdict::Unavailable {
-        // The other summaries begin with a node's name.
-        line[..1].make_ascii_uppercase();
-    }
-    if status.verdict == Verdict::Degraded {
-        line.extend(learners_apart(status).map(|apart| format!(" Also, {apart} in sync.")));
-    }
-    if status.verdict == Verdict::Unavailable {
-        line.extend(stalled_links_sentence(view));
-        line.extend(postponed_election_sentence(view, status));
-    }
-    line.extend(interrupted_pack_sentence(view));
-    if view.is_failover_paused() {
-        line.insert_str(0, "PAUSED (no automatic failover). ");
-    }
-    line.extend(recent_import_sentence(view));
-    line
+    format!(
+        "Durability is local: {risk} acknowledged commits are only on the master{oldest} and would be lost with it."
+    )
 }
 
 fn stalled_links_sentence(view: &ClusterView) -> Option<String> {
@@ -174,6 +264,7 @@ pub(in crate::admin) fn degraded_reason_text(
             format!("{} and {} cannot reach each other", name(one), name(other))
         }
         NoRaftLeader => "there is no Raft leader, so no other master could be elected".to_owned(),
+        FormerVoters => "there are later members than it knows".to_owned(),
         Paused => "automatic failover is off".to_owned(),
     }
 }
@@ -212,56 +303,6 @@ pub(in crate::admin) fn refused_commits_text(view: &ClusterView, bytes: u64) -> 
     }
 }
 
-/// At most half of the nodes are free of unrepaired damage, so there may be blocks that no node has intact.
-pub(in crate::admin) fn is_majority_damaged(status: &Status) -> bool {
-    let sound = status.nodes.iter().filter(|node| node.rot.unrepaired.is_empty()).count();
-    sound <= status.nodes.len() / 2
-}
-
-/// Whether the cluster has several members, but only one of them counts as a data voter yet.
-pub(in crate::admin) fn has_single_data_voter(status: &Status) -> bool {
-    let counts = |node: &&NodeStatus| node.is_data_voter();
-    status.nodes.len() > 1 && status.nodes.iter().filter(counts).count() == 1
-}
-
-/// What an acknowledgement means at present, and how many more failures the cluster survives.
-fn safety_and_redundancy_text(status: &Status, place: Place) -> String {
-    let safety = match Durability::from_name(&status.durability) {
-        Some(Durability::Local) => {
-            let now = &status.durability_now;
-            let risk = status.if_master_died.transactions_at_risk.max(now.only_on_master);
-            let oldest = match now.only_on_master {
-                0 => String::new(),
-                _ => format!(" (the oldest for {} ms)", now.only_on_master_ms),
-            };
-            format!(
-                "Durability is local: {risk} acknowledged commits are only on the master{oldest} and would be lost \
-                 with it."
-            )
-        }
-        _ if is_majority_damaged(status) => {
-            "Most nodes have unrepaired damaged blocks. A block that is damaged on every node cannot be \
-             read.".to_owned()
-        }
-        _ if status.nodes.len() == 1 || has_single_data_voter(status) => {
-            "There is no second copy: only the master has all data.".to_owned()
-        }
-        _ if place == Place::BelowHeadline => String::new(),
-        Some(Durability::All) => "Data is safe: every acknowledged commit is on every voter.".to_owned(),
-        _ => "Data is safe: every acknowledged commit is on a majority.".to_owned(),
-    };
-    let more = match status.survives_failures {
-        _ if status.nodes.len() == 1 => "A single node survives no failure.".to_owned(),
-        0 if has_exactly_two_voters(status) => {
-            "Two voters are not safer than one: commits stop if either fails. Add a third, or a witness.".to_owned()
-        }
-        0 => "The cluster survives no further failure.".to_owned(),
-        1 => "The cluster survives one more failure.".to_owned(),
-        n => format!("The cluster survives {n} more failures."),
-    };
-    format!("{safety} {more}").trim_start().to_owned()
-}
-
 /// There are two voters, both work, and no other member has a vote or is on its way to one.
 fn has_exactly_two_voters(status: &Status) -> bool {
     let voters = Vec::from_iter(status.nodes.iter().filter(|node| !node.is(NodeRole::Learner)));
@@ -283,21 +324,22 @@ fn why_no_first_election(status: &Status) -> String {
 }
 
 /// The words that give the verdict; and why commits wait, and what that means for the data.
-fn unavailable_summary(view: &ClusterView, status: &Status) -> (&'static str, String) {
-    if is_replaced_by_rescue(view) {
-        let why = format!(
-            "the cluster of {} was abandoned, and `packmaster ctl rescue` has created a new cluster \
-             without this node. The node's data is kept.",
-            status.answered_by
-        );
-        return ("Unavailable: ", why);
+fn unavailable_summary(summary: &Summary<'_>) -> (&'static str, String) {
+    let Summary { view, status, claims, .. } = *summary;
+    if claims.takes_commits == Certainty::Unknown {
+        return ("Unavailable, ", no_quorum_summary(summary));
     }
+    let reads = match claims.commits_are_safe {
+        Certainty::Proved => "Reads continue, and no acknowledged commit is lost.".to_owned(),
+        Certainty::Disproved | Certainty::Unknown => {
+            format!("Reads continue. {}", summary.data_sentence())
+        }
+    };
     if let Some(bytes) = view.smallest_refused_commit_bytes()
         && status.readiness.isolation.is_none()
     {
         let why = format!(
-            "the master refuses {}. Reads continue, and no acknowledged commit is lost. Commits resume \
-             by themselves when there is space.",
+            "the master refuses {}. {reads} Commits resume by themselves when there is space.",
             refused_commits_text(view, bytes)
         );
         return ("Unavailable: ", why);
@@ -315,16 +357,17 @@ fn unavailable_summary(view: &ClusterView, status: &Status) -> (&'static str, St
             "Repair the network".to_owned()
         };
         let why = format!(
-            "Commits wait for {away}{since}: durability is all. Reads continue, and no acknowledged commit is lost. \
-             {remedy}, or continue with a majority: packmaster ctl config set durability majority."
+            "Commits wait for {away}{since}: durability is all. {reads} {remedy}, or continue with a majority: \
+             packmaster ctl config set durability majority."
         );
         return ("", why);
     }
-    ("Unavailable, ", no_quorum_summary(view, status))
+    ("Unavailable, ", no_quorum_summary(summary))
 }
 
 /// The summary of a cluster that has no serving master, or whose master has no majority.
-fn no_quorum_summary(view: &ClusterView, status: &Status) -> String {
+fn no_quorum_summary(summary: &Summary<'_>) -> String {
+    let Summary { view, status, claims, .. } = *summary;
     let state = &view.state;
     let why = match (state.fencing.as_ref().map(|fence| fence.epoch), view.mastership()) {
         (Some(epoch), _) => {
@@ -351,25 +394,25 @@ fn no_quorum_summary(view: &ClusterView, status: &Status) -> String {
     let answering = status.nodes.iter().filter(|node| node.answering).count();
     let all = status.nodes.len();
     let is_local = status.has_durability(Durability::Local);
-    let safe = if blocked.is_some() {
-        // No known file has all data.
-        "No data is discarded: a node is elected master only when it has everything"
-    } else if is_local {
-        "Durability is local: commits that only a failed master had would be lost"
-    } else if view.voters().len() == 1 && all > 1 {
-        "There is no second copy: only the last master has all data"
-    } else {
-        "No acknowledged commit is lost: a majority has them all"
-    };
-    let waits = if is_local && view.serving_master().is_some() {
-        "new reads wait, and commits are only on the master"
-    } else {
-        "commits wait"
+    let name = &status.answered_by;
+    let (waits, doubt) = match claims.takes_commits {
+        _ if is_local && view.serving_master().is_some() => {
+            ("new reads wait, and commits are only on the master", "")
+        }
+        Certainty::Unknown => {
+            ("as far as this node sees", " It cannot tell whether the others take commits.")
+        }
+        Certainty::Proved | Certainty::Disproved => ("commits wait", ""),
     };
     let mut line = format!(
-        "{waits}: {why}. {} hears from {answering} of the {all} nodes, counting itself. {safe}.",
-        status.answered_by
+        "{waits}: {why}. {name} hears from {answering} of the {all} nodes, counting itself.{doubt} {}",
+        summary.data_sentence()
     );
+    if blocked.is_some() {
+        line.push_str(
+            " No data is discarded: a node is elected master only when it has everything.",
+        );
+    }
     for node in &status.nodes {
         if let Some(why) = node.quarantined.as_deref().map(first_clause) {
             line.push_str(&format!(" {} does not take part: {why}.", node.name));
@@ -384,11 +427,17 @@ fn why_master_cannot_commit(view: &ClusterView, master: NodeId) -> String {
         format!("{name} is master but does not answer")
     } else if view.serving_master().is_none() {
         format!("{name} is elected, but does not take commits yet")
-    } else if view.is_master_stalled() {
+    } else if view.is_master_stalled()
+        || (view.in_sync_voters().len() >= view.majority() && !view.broken_links().is_empty())
+    {
         format!("{name} is master, but cannot exchange data with a majority of the voters")
     } else {
         let have = view.in_sync_voters().len();
-        let need = view.majority();
-        format!("{name} is master, but only {have} of the {need} voters that it needs are in sync")
+        let need = if view.durability() == Durability::All {
+            view.voters().len()
+        } else {
+            view.majority()
+        };
+        format!("{name} is master, but needs {need} voters in sync and has only {have}")
     }
 }

@@ -796,6 +796,7 @@ fn certificates_that_expire_are_named_with_the_remedy() {
     assert!(told.starts_with(wanted), "{told}");
 }
 
+mod claims;
 mod events;
 
 mod problems;
@@ -810,6 +811,7 @@ fn new_nodes_are_not_said_to_have_lost_their_votes() {
         let mut view = cluster(3);
         (view.state.mastership, view.state.opened, view.state.epoch) = (None, false, 0);
         view.raft_leader = None;
+        view.own = NodeId(3);
         for (id, heard) in &mut view.heard {
             let promised = if id.0 == 3 { promised_by_n3 } else { 0 };
             let is_new = promised == 0;

@@ -402,7 +402,7 @@ fn a_pack_goes_through_to_the_switch() {
     assert_eq!(trace.history()[4..11], packs);
     let ended =
         trace.state.history().find(|it| it.kind_name == "generation" && it.number > 4).unwrap();
-    let how = ": mark 0.0 s, build 0.0 s, switch 0.0 s; 286.1 MiB became 4.0 KiB";
+    let how = ": mark 0.0 s, build 0.0 s, switch 0.0 s; a file of 286.1 MiB became 4.0 KiB of packed data";
     assert!(ended.why.ends_with(how), "{}", ended.why);
     assert_eq!(trace.state.rested(), LastPackEnd { ended_wall_us: ended.wall_us, failed: false });
     let mut history = trace.state.history();

@@ -12,6 +12,7 @@ use packmaster_proto::control::{AdminForward, AdminForwardReply, Asked, Beat, Co
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
+pub use self::local_answers::cluster_view;
 use crate::admin::{done_reply, refusal};
 use crate::control::{ApplyOutcome, Refusal};
 use crate::delays::{FORWARD_AGAIN_MS, LEADER_WAIT_MS, REQUEST_FORGOTTEN_MS, RetryTimer};

@@ -20,7 +20,8 @@ use crate::datadir::orphans::ORPHANS_DIRECTORY;
 use crate::delays::CONFIRM_COPY_MS;
 use crate::failover::speed::Steps;
 use crate::node::state::{
-    Context, FETCH_BYTES_MAX, JobPurpose, ServedFile, VisibleExtent, jobs, local_file, speed,
+    Act, Context, FETCH_BYTES_MAX, JobPurpose, ServedFile, VisibleExtent, jobs, local_file, speed,
+    voter,
 };
 use crate::pack::blocks::ReadBlockJob;
 use crate::pack::{Job, JobOutcome, JobResult};
@@ -226,7 +227,9 @@ impl PendingFileListRequest {
 
     fn why_unconfirmed(&self, cx: &Context) -> String {
         let why = match &self.confirmation {
-            Some(confirmation) if !cx.voter.is_unproved() => confirmation.why_unconfirmed(cx),
+            Some(confirmation) if voter::may(Act::FollowEpoch, cx) => {
+                confirmation.why_unconfirmed(cx)
+            }
             _ => confirm::why_no_master(cx).to_owned(),
         };
         format!("{} {why}, so its data may be stale", cx.setup.me.name)

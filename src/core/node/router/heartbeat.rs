@@ -36,6 +36,7 @@ pub(super) fn node_report(core: &Core) -> Box<NodeReport> {
     core.controller_runner.fill_node_report(&mut report);
     archive::fill_report(&mut report, cx);
     time::fill_report(&mut report, cx);
+    report.oversized_commit = cx.memory.recent_oversized(cx.now);
     report.released_restore = way_back::released(cx);
     report.proxies = core.proxies.follower_reports(cx);
     let of_proxies = report.proxies.iter().map(|proxy| proxy.clients);

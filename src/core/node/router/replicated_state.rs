@@ -4,7 +4,7 @@ use packmaster_proto::control::command::Kind as CommandKind;
 
 use super::Core;
 use crate::control::{ApplyOutcome, ElectionPhase, Mastership, State};
-use crate::node::state::{consensus, members, voter};
+use crate::node::state::{Act, consensus, members, voter};
 use crate::types::Epoch;
 
 impl Core {
@@ -75,6 +75,7 @@ impl Core {
         self.cx.request_heartbeat();
         self.role.on_control_changed(before, &mut self.cx);
         consensus::log_new_decisions(before, &self.cx);
+        consensus::note_reason_of_election(&mut self.cx);
         voter::check_promise_against_elections(&mut self.cx);
         self.act_on_election_phase(before.mastership().map(|old| old.epoch));
         self.generations.on_pack_changed(&mut self.cx);
@@ -83,7 +84,7 @@ impl Core {
     /// Acts on the election phase in the replicated state: promises its epoch, or takes this node's role. `known`: the
     /// epoch of the election that this node has already acted upon.
     pub(in crate::node) fn act_on_election_phase(&mut self, known: Option<Epoch>) {
-        if self.cx.voter.is_unproved() {
+        if !voter::may(Act::FollowEpoch, &self.cx) {
             return;
         }
         match self.cx.control.phase() {

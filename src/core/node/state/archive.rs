@@ -9,8 +9,8 @@ use packmaster_proto::control::{ArchiveDirectory, ArchiveReport, NodeReport, Ref
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
-use crate::admin::done_reply;
 use crate::admin::render::shorten;
+use crate::admin::{done_reply, refusal};
 use crate::control::{ARCHIVE_URL, PACK_ON_LOW_SPACE};
 use crate::delays::ARCHIVE_FAILED_MS;
 use crate::node::state::{Context, time};
@@ -29,6 +29,8 @@ pub struct ArchiveReportState {
     is_archive_unseen: bool,
     archive_directory: Option<ArchiveDirectory>,
     is_pruning: bool,
+    /// The folder with another history for which an administrator has sent `TakeBackArchive` to this node.
+    taken_back: String,
 }
 
 fn peer_reports(cx: &Context) -> impl Iterator<Item = &NodeReport> {
@@ -64,6 +66,7 @@ pub fn has_archiving_failed_recently(cx: &Context) -> bool {
 
 pub fn fill_report(report: &mut NodeReport, cx: &Context) {
     report.archive = own_archive_report(cx).cloned();
+    report.archive_taken_back.clone_from(&cx.archive.taken_back);
     report.backup_wall_us = cx.archive.last_backup_wall_us;
     report.refused_backup = cx.archive.refused_backup.clone();
     if cx.control.data_members().any(|member| member.id == cx.setup.id) {
@@ -72,7 +75,35 @@ pub fn fill_report(report: &mut NodeReport, cx: &Context) {
     }
 }
 
-/// Answers `ArchiveTurn`, `NoteBackup` and `NoteRefusedBackup`. None for any other request.
+fn diverged_folder(cx: &Context) -> Option<String> {
+    Some(furthest_archive_report(cx)?.diverged_folder.clone()).filter(|folder| !folder.is_empty())
+}
+
+/// The newest folder that an administrator has taken back at any node. That word ends with the divergence.
+fn folder_taken_back(cx: &mut Context) -> String {
+    if diverged_folder(cx).is_none() {
+        cx.archive.taken_back.clear();
+        return String::new();
+    }
+    let folders = peer_reports(cx).map(|report| &report.archive_taken_back);
+    folders.fold(&cx.archive.taken_back, Ord::max).clone()
+}
+
+fn take_back(request_id: u64, cx: &mut Context) -> AdminReply {
+    let report = furthest_archive_report(cx);
+    if let Some(ArchiveReport { error, .. }) =
+        report.filter(|report| report.diverged_folder.is_empty() && !report.error.is_empty())
+    {
+        let why = format!(
+            "no copy has taken the archive, so this command cannot help with its error: {error}"
+        );
+        return refusal(request_id, why);
+    }
+    cx.archive.taken_back = diverged_folder(cx).unwrap_or_default();
+    done_reply(request_id, String::new(), Vec::new())
+}
+
+/// Answers `ArchiveTurn`, `TakeBackArchive`, `NoteBackup` and `NoteRefusedBackup`. None for any other request.
 pub fn answer(request: &AdminRequest, cx: &mut Context) -> Option<AdminReply> {
     let done = done_reply(request.id, String::new(), Vec::new());
     let turn = match &request.verb {
@@ -91,6 +122,7 @@ pub fn answer(request: &AdminRequest, cx: &mut Context) -> Option<AdminReply> {
             cx.archive.refused_backup = Some(RefusedBackup { wall_us: cx.now.wall_us, why });
             return Some(done);
         }
+        Some(Verb::TakeBackArchive(_)) => return Some(take_back(request.id, cx)),
         _ => return None,
     };
     cx.archive.is_archive_unseen = turn.is_unseen;
@@ -142,6 +174,7 @@ pub fn answer(request: &AdminRequest, cx: &mut Context) -> Option<AdminReply> {
         refused_backup: cx.archive.refused_backup.clone(),
         time: time::cluster_time(cx),
         generation: cx.file.generation().0,
+        taken_back: folder_taken_back(cx),
     };
     Some(AdminReply { data: orders.encode_to_vec().into(), ..done })
 }

@@ -12,6 +12,7 @@ use slog::Logger;
 use crate::clock::ClusterClockEstimator;
 use crate::control::{Settings, State};
 use crate::node::state::local_file::{AcknowledgedPosition, PendingDiskTasks};
+use crate::node::state::loss_signs::LossSigns;
 use crate::node::state::members::UnconfirmedMembership;
 use crate::node::state::stop::Shutdown;
 use crate::node::state::{
@@ -67,6 +68,8 @@ pub struct Context {
     pub file: LocalFile,
     pub acknowledged_position: AcknowledgedPosition,
     pub unreported_cut_tails: UnreportedCutTails,
+    pub loss_signs: LossSigns,
+    pub memory: super::memory::ClusterMemory,
     pub damage: DamagedBlockTable,
     pub tasks: PendingDiskTasks,
     pub jobs: Jobs,

@@ -43,6 +43,8 @@ pub struct UnconfirmedMembership {
     hints: BTreeMap<NodeId, MemberMessage>,
     /// The last heartbeats of those nodes, while this node takes no part (`voter::electorate`).
     hinted_heartbeats: BTreeMap<NodeId, (Beat, Now)>,
+    /// The last caller of this cluster that knew a greater member id than this node, with that id and the time.
+    caller_with_later_members: Option<(MemberMessage, NodeId, Now)>,
     has_sent_connect_action: bool,
 }
 
@@ -313,6 +315,9 @@ pub fn on_newcomer(member: MemberMessage, last_node: u64, cx: &mut Context) {
         voter::quarantine_for_rollback(why, cx);
         return cx.exit_and_restart("its directory is a copy from before the cluster grew");
     }
+    if last_node > cx.control.last_node().0 && cx.raft.driver().is_up_to_date() {
+        cx.members.caller_with_later_members = Some((member.clone(), NodeId(last_node), cx.now));
+    }
     let is_provisional = member.id >= PROVISIONAL_ID_MIN;
     if is_provisional && cx.control.members().any(|known| known.answers_to(&member.name)) {
         return; // the answer to its hello has told it its id
@@ -321,6 +326,14 @@ pub fn on_newcomer(member: MemberMessage, last_node: u64, cx: &mut Context) {
         connect_to_newer_members(vec![member.clone()], cx);
     }
     cx.members.remember_join_candidate(member, cx.now);
+}
+
+/// On the Raft leader, which knows every id that its cluster has assigned: a caller that knows a later one. This
+/// cluster has then grown from an old copy. After a rescue, the caller may just be left over from the former cluster.
+pub fn unknown_member(cx: &Context) -> Option<&MemberMessage> {
+    let (caller, last_node, called) = cx.members.caller_with_later_members.as_ref()?;
+    let stands = *last_node > cx.control.last_node() && cx.now.since_ms(*called) < NEWCOMER_MS;
+    (stands && cx.raft.driver().is_leader() && cx.control.rescues().is_empty()).then_some(caller)
 }
 
 /// Tells the shell whom to connect to: at the start, since the configuration may list other members than there are; and

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use packmaster_proto::control::Process;
 use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::control::{Beat, CertificateReport, EnrolmentReport, PeerMessage, Pulse};
 use packmaster_proto::replication::Register;
@@ -249,6 +250,14 @@ pub fn newest_known_seq(peer: NodeId, cx: &Context) -> u64 {
 /// Whether the peer was heard from recently, and its port does not refuse connections.
 pub fn is_peer_alive(peer: NodeId, cx: &Context) -> bool {
     cx.peers.health.peer_status(peer, cx.setup.timing.silence_ms, cx.now) == PeerLiveness::Alive
+}
+
+/// What a peer has said about its process, to this node or to another one.
+pub fn last_known_process(id: NodeId, cx: &Context) -> Option<&Process> {
+    let report_of = |id| cx.peers.health().heartbeat(id).map(Beat::report);
+    let mut others = cx.control.members().map(|member| member.id).filter(|id| *id != cx.setup.id);
+    let passed_on = || others.find_map(|other| report_of(other)?.absent_processes.get(&id.0));
+    report_of(id).and_then(|report| report.process.as_ref()).or_else(passed_on)
 }
 
 #[cfg(test)]

@@ -41,7 +41,7 @@ use super::admin_gateway::AdminGateway;
 use crate::config::{Config, CtlSocketConfig};
 use crate::enrolment::home::EnrolmentDirectory;
 use crate::enrolment::issuer::Issuer;
-use crate::enrolment::{EnrolmentError, Result, renewal};
+use crate::enrolment::{EnrolmentError, Result, copy, renewal};
 use crate::security::{ReloadableTlsCredentials, TransportSecurity, entry};
 use crate::system::lock;
 use crate::telemetry::parse_status;
@@ -117,6 +117,18 @@ impl EnrolmentService {
     /// Records that a TLS handshake on the peer port has failed because one side refused the other.
     pub(in crate::node) fn record_refused_handshake(&self, caller: IpAddr) {
         lock(&self.refused_handshakes).record_failure(caller, Instant::now());
+    }
+
+    fn original(&self) -> Option<EnrolmentDirectory> {
+        copy::original_of_running(&self.directory)
+    }
+
+    /// Why this node serves no proxy and issues no certificate, which its original would accept too.
+    pub(in crate::node) fn refusal_of_copy(&self) -> Option<String> {
+        let notice = copy::notice(&self.directory, &self.original()?);
+        Some(format!(
+            "{notice}, so it takes no proxies and no new hosts: see `packmaster status` there"
+        ))
     }
 
     pub(in crate::node) fn is_loopback_only(&self) -> bool {

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use bytes::Bytes;
-use packmaster_proto::entry::{NodeRequest, Request};
+use packmaster_proto::entry::{NodeRequest, Reply, Request};
 use tokio::time::timeout;
 
 use super::listener::{PeerPortContext, ProtocolError};
@@ -35,7 +35,16 @@ pub(super) async fn converse(
         port.bells.heard(node);
     };
     let caller = EnrolmentCaller { certificate, address: from, try_member_address: &look_at };
-    let reply = answer_caller(enrolment, &port.gateway, call, caller).await;
+    let reply = match enrolment.refusal_of_copy() {
+        // The caller means the original, whose address this node has. Paths are not for strangers.
+        Some(_) => {
+            let refused =
+                "this node runs in a copy of its directory: see `packmaster status` there"
+                    .to_owned();
+            Reply { refused, may_pass: true, ..Reply::default() }
+        }
+        None => answer_caller(enrolment, &port.gateway, call, caller).await,
+    };
     let sent = timeout(HELLO_TIMEOUT, frame::send(frames.stream(), &reply)).await;
     sent.map_err(|_| ProtocolError::Mute)?.map_err(FrameError::Io)?;
     if is_stranger && !reply.refused.is_empty() {

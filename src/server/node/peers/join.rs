@@ -8,7 +8,7 @@
 //! The hello names the node's disk, and `ctl member add` binds that disk to the member. So the disk's uuid is stored
 //! before the first hello, although the identity, which also contains the node's id, can only be written afterwards.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use packmaster_core::admin::model::STARTING_REFUSAL;
@@ -36,7 +36,9 @@ use crate::node::datadir::identity::{self, IdentityError};
 use crate::node::datadir::prepare::{PrepareError, create_private_dir};
 use crate::runtime::startup;
 use crate::runtime::systemd::CANNOT_JOIN;
-use crate::security::{HandshakeError, SecurityError, TransportSecurity, explain};
+use crate::security::{
+    HandshakeError, SecurityError, TransportSecurity, explain, is_refused_as_revoked,
+};
 
 /// The name of the file with the uuid (16 bytes) under which a node without an identity asks to join, followed by the
 /// node's name.
@@ -64,6 +66,8 @@ enum MemberQueryError {
     Silent,
     #[error("{0}")]
     Refused(String),
+    #[error("{0}")]
+    Revoked(String),
     #[error("that node belongs to no cluster yet")]
     NoCluster,
 }
@@ -202,19 +206,7 @@ async fn wait_for_members(
                 let name = quoted(&me.name);
                 format!("it is not a member yet. To add it: packmaster ctl member add {name}")
             }
-            Err(failures) => {
-                let remedy = if has_id {
-                    "If the members are lost for good, stop this node and see `packmaster ctl rescue show --help`"
-                } else if EnrolmentDirectory::from_node_config(config).is_some() {
-                    "If this node was removed, it needs a new invitation: packmaster invite"
-                } else {
-                    "Only if there has never been a cluster, stop one node and run `packmaster cluster init` for it"
-                };
-                format!(
-                    "no member answers ({}). Check that the addresses in `join` are up to date. {remedy}",
-                    failures.join("; ")
-                )
-            }
+            Err(failures) => explain_failures(&failures, config, has_id),
         };
         if why != logged {
             warn!(log, "this node waits for its cluster"; "why" => &why);
@@ -223,6 +215,39 @@ async fn wait_for_members(
         }
         sleep(MEMBER_QUERY_INTERVAL).await;
     }
+}
+
+fn explain_failures(
+    failures: &BTreeMap<String, MemberQueryError>,
+    config: &Config,
+    has_id: bool,
+) -> String {
+    let home = EnrolmentDirectory::from_node_config(config);
+    if failures.values().any(|failure| matches!(failure, MemberQueryError::Revoked(_))) {
+        let remedy = home.map_or("Give this node a new certificate".to_owned(), |home| {
+            format!(
+                "Unless it runs on another disk now, stop it, run `packmaster invite --name {}` on another member's \
+                 host, and run the printed command here with --data {}",
+                quoted(&config.me().name),
+                quoted(&home.path().to_string_lossy())
+            )
+        });
+        return format!("the members have revoked its certificate. {remedy}");
+    }
+    let remedy = if has_id {
+        "If the members are lost for good, stop this node and see `packmaster ctl rescue show --help`"
+    } else if home.is_some() {
+        "If this node was removed, it needs a new invitation: packmaster invite"
+    } else {
+        "Only if there has never been a cluster, stop one node and run `packmaster cluster init` for it"
+    };
+    let causes = Vec::from_iter(
+        failures.iter().map(|(address, why)| printable(&format!("{address}: {why}"))),
+    );
+    format!(
+        "no member answers ({}). Check that the addresses in `join` are up to date. {remedy}",
+        causes.join("; ")
+    )
 }
 
 /// A member of the cluster that runs at the addresses in `join`; None if none answers.
@@ -246,7 +271,7 @@ async fn query_newest_member_list(
     addresses: impl Iterator<Item = &String>,
     me: &OwnIdentity,
     guard: &TransportSecurity,
-) -> Result<Vec<control::Member>, Vec<String>> {
+) -> Result<Vec<control::Member>, BTreeMap<String, MemberQueryError>> {
     let mut queries = JoinSet::new();
     let others = addresses.filter(|address| **address != me.member.peer);
     for address in BTreeSet::from_iter(others.cloned()) {
@@ -258,14 +283,13 @@ async fn query_newest_member_list(
         });
     }
     let mut answers = Vec::new();
-    let mut failures = Vec::new();
+    let mut failures = BTreeMap::new();
     for (answer, address) in queries.join_all().await {
         match answer {
             Ok(hello) => answers.push(hello),
-            Err(why) => failures.push(printable(&format!("{address}: {why}"))),
+            Err(why) => _ = failures.insert(address, why),
         }
     }
-    failures.sort();
     let mut newest = answers.into_iter().max_by_key(|hello| hello.last_node).ok_or(failures)?;
     let is_member = |member: &control::Member| (1..=newest.last_node).contains(&member.id);
     // A member that was renamed may still have its former name in its configuration.
@@ -288,7 +312,13 @@ async fn exchange_hellos(
     // A refusal of our certificate becomes visible only at this read.
     let answer = FrameReader::new(&mut socket).next(HELLO_BYTES_MAX).await;
     let answer = answer.map_err(|error| match &error {
-        FrameError::Io(io) if let Some(why) = explain(io) => MemberQueryError::Refused(why),
+        FrameError::Io(io) if let Some(why) = explain(io) => {
+            if is_refused_as_revoked(io) {
+                MemberQueryError::Revoked(why)
+            } else {
+                MemberQueryError::Refused(why)
+            }
+        }
         _ => error.into(),
     })?;
     let hello: Hello = frame::decode("hello", answer.ok_or(MemberQueryError::Silent)?)?;

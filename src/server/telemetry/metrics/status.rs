@@ -2,7 +2,7 @@
 
 use packmaster_core::admin::model::words::NodeRole;
 use packmaster_core::admin::model::{
-    NodeAnomalyStatus, NodePackProgress, NodeStatus, RebaseStatus, Status, Verdict,
+    NodeAnomalyStatus, NodePackProgress, NodeStatus, RebaseStatus, Status, StatusReport, Verdict,
 };
 use packmaster_proto::control::OddityKind;
 
@@ -27,8 +27,15 @@ const DEPRECATED_METRIC_NAMES: [(&str, &str); 11] = [
     ("rebase_seconds_left", "rebase_left_seconds"),
 ];
 
-pub fn add_status_metrics(status: &Status, out: &mut Exposition) {
+pub fn add_status_metrics(
+    StatusReport { status, claims, .. }: &StatusReport,
+    out: &mut Exposition,
+) {
     add_cluster_metrics(status, out);
+    metrics! { out;
+        "claim", "1 for each claim of the status, with its state: proved, disproved or unknown.",
+            for (claim, state) in claims.by_name() => {"claim": claim, "state": state.as_str()} true;
+    }
     add_backup_metrics(&status.backups, out);
     if let Some(own) = status.own_node() {
         add_own_node_metrics(status, own, out);

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use packmaster_core::admin::status::status;
+use packmaster_core::admin::status::report;
 use serde_json::{from_value, json};
 
 use crate::telemetry::testing::{monitor, view};
@@ -14,7 +14,8 @@ fn deployed(name: &str) -> String {
 
 /// Of a node that has a certificate, an archive and a backup, and packs and rebases, so that no metric is absent.
 fn all_metrics() -> String {
-    let mut status = status(&view(2));
+    let mut report = report(&view(2));
+    let status = &mut report.status;
     let node =
         json!({"name": "n2", "phase": "build", "percent": 1, "total_bytes": 1, "seconds_left": 1});
     status.pack =
@@ -40,7 +41,7 @@ fn all_metrics() -> String {
     let monitor = monitor();
     monitor.event_metrics.step("tick");
     super::measures::record_fsync_duration("promise", Duration::ZERO);
-    monitor.render_metrics(Some(&status))
+    monitor.render_metrics(Some(&report))
 }
 
 #[test]

@@ -19,6 +19,9 @@ use crate::ctl::POLL_INTERVAL;
 /// The Raft leader may hear a starting node this much later than the node whose status has suggested the command.
 const STARTING_NODE_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
+/// Without `--timeout`, the node with a new disk gets this long to start. A pod first waits for its volume.
+const NEW_DISK_TIMEOUT: Duration = Duration::from_secs(300);
+
 /// Retries temporary refusals until the timeout. With `may_be_starting`, also waits for the affected node to start.
 pub(super) fn request(
     client: &Client,
@@ -26,13 +29,20 @@ pub(super) fn request(
     may_be_starting: bool,
 ) -> Result<AdminReply, Failure> {
     let began = Instant::now();
+    let mut timeout = client.timeout();
     let mut was_calm = false;
     let mut has_printed_notice = false;
     loop {
         let reply = client.request_change_unchecked(change.clone())?;
         let try_again = reply.try_again();
+        let awaits_disk = may_be_starting
+            && try_again == TryAgain::WhenItRuns
+            && matches!(change, Request::ReplaceDisk(_));
+        if awaits_disk && !is_timeout_given() {
+            timeout = NEW_DISK_TIMEOUT;
+        }
         let why = match require_success(reply) {
-            Err(Failure::Refused(why)) if began.elapsed() < client.timeout() => why,
+            Err(Failure::Refused(why)) if began.elapsed() < timeout => why,
             answer => return answer,
         };
         let may_be_temporary = match try_again {
@@ -53,11 +63,15 @@ pub(super) fn request(
             return Err(Failure::Refused(why));
         }
         if !was_calm && !has_printed_notice && began.elapsed() >= SHOW_EVERY {
-            errln!("not yet, trying again for up to {} s: {why}", client.timeout().as_secs());
+            errln!("not yet, trying again for up to {} s: {why}", timeout.as_secs());
             has_printed_notice = true;
         }
         std::thread::sleep(POLL_INTERVAL);
     }
+}
+
+fn is_timeout_given() -> bool {
+    std::env::args_os().any(|word| word.to_string_lossy().split('=').next() == Some("--timeout"))
 }
 
 /// Whether the status of any node of 0.2.0 shows a reason to wait.

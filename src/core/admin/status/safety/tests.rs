@@ -41,6 +41,7 @@ fn beat(dice: &mut Dice) -> Beat {
     let bad = BadBlocks { generation: 2, blocks: 1, ..Default::default() };
     Beat {
         boot: 77,
+        takes_part: true,
         position: Some(position(
             2 - u64::from(dice.one_in(12)),
             6 + dice.below(2),

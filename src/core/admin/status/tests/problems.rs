@@ -64,6 +64,12 @@ type Damage = fn(&mut ClusterView);
 const BESIDE_THE_VERDICT: &[(&str, Damage)] = &[
     ("archive_failing", |view| archive(view).error = "refused".into()),
     ("archive_failing", |view| archive(view).prune_error = "refused".into()),
+    ("archive_failing", |view| archive(view).diverged_folder = "v2-t0001".into()),
+    ("directory_copied", |view| {
+        enrol(view, &[1]);
+        archive(view).error = "not written".into();
+        report(view, 1).enrolment.as_mut().unwrap().copy_of = "/srv/site/shop.packmaster".into();
+    }),
     ("archive_damaged", |view| archive(view).fault = "a piece is missing".into()),
     ("archive_behind", |view| archive(view).current_wall_us -= HOUR_US),
     ("archive_behind", |view| {
@@ -163,7 +169,16 @@ fn the_check_succeeds_if_nobody_has_to_act() {
         |view| *archive(view) = ArchiveReport { url_changed: 9, ..Default::default() },
         |view| notice(view, OddityKind::Unprotected, 0),
         |view| notice(view, OddityKind::Number, 0),
-        |view| troubled_proxy(view, Cause::Silent),
+        |view| {
+            troubled_proxy(view, Cause::Silent);
+            view.state.proxies.insert(5, 1);
+            let other = packmaster_proto::control::ProxyReport {
+                id: 5,
+                name: "web2".into(),
+                ..Default::default()
+            };
+            report(view, 1).proxies = vec![other];
+        },
     ];
     for cause in causes {
         let mut view = cluster(3);
@@ -305,5 +320,26 @@ fn the_advice_about_an_archive_directory_depends_on_what_all_nodes_find() {
         // What a node has found at a former path says nothing about the present one.
         view.state.settings_changed.insert(ARCHIVE_URL.into(), 10);
         assert!(!codes(&view).contains(&"archive_not_shared".to_owned()));
+    }
+}
+
+#[test]
+fn a_node_that_has_never_heard_a_copy_learns_of_its_commits_from_another_node() {
+    let mut view = cluster(3);
+    silence(&mut view, 3);
+    assert_eq!(codes(&view), ["node_down"]);
+    report(&mut view, 2).met_copies =
+        vec![packmaster_proto::control::MetCopy { node: 3, lone_commits: Some(7) }];
+    assert_eq!(codes(&view), ["transactions_lost", "old_copy", "node_down"]);
+}
+
+#[test]
+fn a_commit_limit_that_the_memory_may_not_hold_is_named() {
+    use packmaster_proto::control::{MemoryLimit, Process};
+    for (commit_bytes, expected) in [(25, &[][..]), (26, &["commit_limit_high"])] {
+        let mut view = cluster(3);
+        let memory = Some(MemoryLimit { bytes: 100, commit_bytes, ..Default::default() }.into());
+        report(&mut view, 2).process = Some(Process { memory, ..Default::default() });
+        assert_eq!(codes(&view), expected);
     }
 }

@@ -34,7 +34,7 @@ pub(super) fn answer_as_leader(
     let asked_by = request.asked_by;
     let decided = match request.verb {
         Some(Verb::ReplaceDisk(replace)) => plan_replace_disk(&replace, asked_by, seen, own, cx),
-        Some(Verb::AddMember(add)) => plan_add_member(&add, asked_by, seen, cx),
+        Some(Verb::AddMember(add)) => plan_add_member(&add, asked_by, seen, own, cx),
         Some(Verb::RemoveMember(remove)) => plan_remove_member(&remove, asked_by, seen, own, cx),
         Some(Verb::SetMember(set)) => plan_set_member(&set, asked_by, seen, own, cx),
         Some(Verb::Promote(promote)) if !promote.accept_loss => {
@@ -213,6 +213,9 @@ pub(super) fn success_message(kind: &CommandKind, cx: &Context) -> String {
              its progress".into()
         }
         CommandKind::MemberSet(set) => member_set_reply_text(set),
+        CommandKind::Rejoin(_) => "the node is readmitted: it keeps its data file as an orphan, which `packmaster ctl \
+            orphans list` shows, and fetches all data from the others"
+            .into(),
         CommandKind::DiskReplaced(_) => "the new disk is admitted: the node fetches what it needs from the others, and \
             counts from the next election on, which can take up to a minute. `packmaster ctl status --watch` shows its \
             progress"

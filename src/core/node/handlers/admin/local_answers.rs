@@ -15,7 +15,7 @@ use crate::failover::health::PeerLiveness;
 use crate::node::state::members::{
     considers_itself_sole_member, members_at_new_addresses, unexpected_disk_of,
 };
-use crate::node::state::{Context, time};
+use crate::node::state::{Context, peers, time, voter};
 use crate::types::NodeId;
 
 pub(super) fn answer_here(request: &AdminRequest, own: &Beat, cx: &Context) -> Option<AdminReply> {
@@ -44,7 +44,8 @@ pub(super) fn answer_here(request: &AdminRequest, own: &Beat, cx: &Context) -> O
     }
 }
 
-fn cluster_view(own: &Beat, cx: &Context) -> ClusterView {
+/// What this node knows of the cluster. `own` is its heartbeat.
+pub fn cluster_view(own: &Beat, cx: &Context) -> ClusterView {
     let me = cx.setup.id;
     let mut heard = BTreeMap::from([(me, LastBeat { beat: own.clone(), age_ms: 0 })]);
     let mut view = ClusterView {
@@ -52,7 +53,7 @@ fn cluster_view(own: &Beat, cx: &Context) -> ClusterView {
         own: me,
         durability: cx.settings.durability.name().to_string(),
         state: cx.control.to_protobuf(),
-        raft_leader: cx.raft.driver().leader(),
+        raft_leader: present_raft_leader(cx),
         silence_ms: cx.setup.timing.silence_ms,
         beat_ms: cx.setup.timing.beat_ms,
         now_wall_us: cx.now.wall_us,
@@ -62,7 +63,10 @@ fn cluster_view(own: &Beat, cx: &Context) -> ClusterView {
     for id in cx.control.members().map(|member| member.id).filter(|id| *id != me) {
         let peer = health.peer(id);
         if let Some((beat, at)) = peer.and_then(|peer| peer.beat.as_ref()) {
-            heard.insert(id, LastBeat { beat: beat.clone(), age_ms: cx.now.since_ms(*at) });
+            heard.insert(
+                id,
+                LastBeat { beat: with_lone_commits(beat, cx), age_ms: cx.now.since_ms(*at) },
+            );
         }
         if health.peer_status(id, view.silence_ms, cx.now) == PeerLiveness::Refused {
             view.refused.insert(id);
@@ -95,6 +99,10 @@ fn cluster_view(own: &Beat, cx: &Context) -> ClusterView {
     let newcomers = cx.members.join_candidates().values();
     let asking = newcomers.filter(|(_, heard)| cx.now.since_ms(*heard) < NEWCOMER_MS);
     view.newcomers = asking.map(|(member, _)| member.clone()).collect();
+    if own.report().sole_voter_copy.is_some() {
+        // The later members ask only until this node has connected to them.
+        view.newcomers = cx.members.hints().values().cloned().collect();
+    }
     let moved = members_at_new_addresses(cx).filter(|(_, moved)| !moved.is_proved_by_certificate);
     view.moved = moved.map(|(member, moved)| (member.id, moved.peer.clone())).collect();
     view.duplicate_addresses.clone_from(cx.members.duplicate_process_addresses());
@@ -103,6 +111,23 @@ fn cluster_view(own: &Beat, cx: &Context) -> ClusterView {
         adopt_state_of_leader(&mut view);
     }
     view
+}
+
+/// A learner never campaigns, so its Raft keeps the last leader until there is another one.
+fn present_raft_leader(cx: &Context) -> Option<NodeId> {
+    let leader = cx.raft.driver().leader()?;
+    let is_learner = leader != cx.setup.id && !cx.control.raft_voters().contains(&cx.setup.id);
+    let still_leads =
+        || peers::live_heartbeat(leader, cx).is_some_and(|beat| beat.raft_leader == leader.0);
+    (!is_learner || still_leads()).then_some(leader)
+}
+
+fn with_lone_commits(received: &Beat, cx: &Context) -> Beat {
+    let mut beat = received.clone();
+    if let Some(copy) = beat.report.as_mut().and_then(|report| report.sole_voter_copy.as_mut()) {
+        copy.lone_commits = voter::count_lone_commits(received, cx);
+    }
+    beat
 }
 
 /// A disk that is not admitted yet gets no Raft log, so by its own state the cluster would have no master.

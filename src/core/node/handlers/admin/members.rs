@@ -3,13 +3,15 @@
 
 use packmaster_proto::admin::{AddMember, Promote, RemoveMember, ReplaceDisk, SetMember};
 use packmaster_proto::control::command::Kind as CommandKind;
+use packmaster_proto::control::proxy_trouble::Cause;
 use packmaster_proto::control::{
     Beat, DiskReplaced, LossAccepted, Member as MemberMessage, MemberAdded, MemberChange,
-    MemberLeaves, MemberSet, Seen,
+    MemberLeaves, MemberSet, Rejoin, Seen,
 };
 
 use super::plan::{AdminRequestPlan, dry_run_command, member_named};
 use super::rejection::Rejection;
+use crate::admin::advice::address_taken_text;
 use crate::control::{Member, PROVISIONAL_ID_MIN, Refusal, Role};
 use crate::delays::NEWCOMER_MS;
 use crate::failover::health::PeerLiveness;
@@ -30,6 +32,16 @@ pub(super) fn plan_replace_disk(
     let member = member_named(&replace.node, cx)?;
     let name = &member.name;
     let id = member.id;
+    if let Some(beat) = peers::live_heartbeat(id, cx)
+        && beat.report().sole_voter_copy.is_some()
+        && cx.control.voters() != [id]
+    {
+        let effect = format!(
+            "{name} would keep its data file as an orphan, and fetch all data from the others"
+        );
+        let kind = CommandKind::Rejoin(Rejoin { node: id.0, boot: beat.boot });
+        return plan_or_dry_run(kind, replace.dry_run, effect, seen, cx);
+    }
     let Some((was, disk)) = member.disk_uuid.zip(members::unexpected_disk_of(id, cx)) else {
         return Err(no_new_disk_rejection(member, seen, cx));
     };
@@ -81,8 +93,8 @@ fn no_new_disk_rejection(member: &Member, seen: &Seen, cx: &Context) -> Rejectio
     let now =
         if is_running { "runs on the disk that the cluster knows" } else { "does not answer" };
     let why = format!(
-        "no new disk of {name} is waiting to be admitted: {name} {now}. To replace its disk, start {name} with an \
-         empty data directory, and repeat this command"
+        "no new disk of {name} is waiting to be admitted: {name} {now}. To replace its disk, first start {name} with \
+         an empty data directory"
     );
     if is_running {
         why.into()
@@ -174,11 +186,21 @@ pub(super) fn plan_add_member(
     add: &AddMember,
     asked_by: String,
     seen: &Seen,
+    own: &Beat,
     cx: &Context,
 ) -> Result<AdminRequestPlan, Rejection> {
     let name = &add.node;
     if cx.control.member_by_name(name).is_some() {
         return Ok(AdminRequestPlan::Already(format!("{name} is a member already")));
+    }
+    let is_refused_by_proxy =
+        own.report().troubled_proxies.iter().any(|proxy| proxy.cause() == Cause::FormerVoters);
+    if is_refused_by_proxy || members::unknown_member(cx).is_some() {
+        let leader = cx.control.member_name(cx.setup.id);
+        return Err(format!(
+            "{leader} seems to run on an old copy of its directory, and a new member would make a second cluster of \
+             it: see `packmaster status` on the host of {leader}"
+        ).into());
     }
     let is_asking = |(member, heard): &&(MemberMessage, Now)| {
         member.name == *name && cx.now.since_ms(*heard) < NEWCOMER_MS
@@ -193,6 +215,10 @@ pub(super) fn plan_add_member(
         let peer = &member.peer;
         return Err(format!("{name} reports the peer address {peer}, and not {}", add.peer).into());
     }
+    if let Some(owner) = member_at(&member.peer, cx) {
+        let has_own_ca = cx.peers.builtin_ca_report().is_some();
+        return Err(address_taken_text(&owner.name, &owner.peer, has_own_ca).into());
+    }
     check_release_fits(member, cx)?;
     let role = if add.role.is_empty() { &member.role } else { &add.role };
     let id = if member.id < PROVISIONAL_ID_MIN { member.id } else { cx.control.last_node().0 + 1 };
@@ -202,6 +228,10 @@ pub(super) fn plan_add_member(
     let added =
         MemberAdded { member, asked_by, after: seen.members_changed, reason: add.reason.clone() };
     plan_or_dry_run(CommandKind::MemberAdded(added), add.dry_run, effect, seen, cx)
+}
+
+fn member_at<'a>(peer: &str, cx: &'a Context) -> Option<&'a Member> {
+    cx.control.members().find(|member| member.peer.eq_ignore_ascii_case(peer))
 }
 
 /// A member that cannot apply the cluster's commands would stop, and then count against the majority.
@@ -303,6 +333,16 @@ pub(super) fn plan_set_member(
             "{} does not answer. With TLS, it would refuse a certificate with the new name until it learns of the \
              change. Start that node first, or use --force --reason TEXT",
             away.name
+        )
+        .into());
+    }
+    let owner = change.peer.as_ref().and_then(|peer| member_at(peer, cx));
+    if let Some(Member { name: owner, peer, .. }) =
+        owner.filter(|owner| owner.id != id && !set.force)
+    {
+        return Err(format!(
+            "{peer} is the address of {owner}. Give {owner} its new address first, or remove it. If the two swap their \
+             addresses, use --force --reason TEXT"
         )
         .into());
     }

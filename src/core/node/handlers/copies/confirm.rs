@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::delays::{ASK_AGAIN_MS, RetryTimer};
 use crate::durus::{MasterAnswer, RequestToMaster};
-use crate::node::state::{Context, Event, local_file, peers};
+use crate::node::state::{Act, Context, Event, local_file, peers, voter};
 use crate::replication::requests::{ReplyEnvelope, RequestEnvelope};
 use crate::replication::wire;
 use crate::types::{Epoch, NodeId, Seq};
@@ -138,7 +138,7 @@ pub fn is_confirmation_id(id: u64) -> bool {
 
 /// Why there is no master to ask, as the rest of a sentence that begins with this node's name.
 pub fn why_no_master(cx: &Context) -> &'static str {
-    if cx.voter.is_unproved() {
+    if !voter::may(Act::FollowEpoch, cx) {
         "has not heard from enough other nodes since its start"
     } else if peers::followed_master(cx).is_none() || !cx.control.is_open() {
         "has no master"

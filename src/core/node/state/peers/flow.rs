@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::followed_master;
 use crate::delays::RetryTimer;
 use crate::failover::flow::{DataExpectedFromMaster, LinkCheckInput, StallTimeouts};
-use crate::node::state::{Context, local_file, members, voter};
+use crate::node::state::{Act, Context, local_file, members, voter};
 use crate::policy::links::MemberConnectivity;
 use crate::replication::quorum::Durability;
 use crate::types::{NodeId, Now};
@@ -68,7 +68,7 @@ fn feed_stall_detector(own: &FlowReport, limits: StallTimeouts, cx: &mut Context
     cx.peers.last_stall_check.checked_at = now;
     let heard_ms = HEARD_WITHIN_HEARTBEATS * timing.beat_ms;
     // No link is checked while this node takes no part, because the other nodes may ignore such a node, or a new one.
-    let peers = if voter::must_stay_silent(cx) { Vec::new() } else { other_member_ids(cx) };
+    let peers = if voter::may(Act::Vote, cx) { other_member_ids(cx) } else { Vec::new() };
     cx.peers.stall_detector.retain_peers(|id| peers.contains(&id));
     let reports = peers.iter().filter_map(|id| recent_heartbeat(*id, cx)?.flow.as_ref());
     let is_probing_needed =

@@ -22,7 +22,7 @@ use super::{
 use crate::config::{OneOrMore, host_and_port};
 use crate::enrolment::ledger::EnrolmentLedger;
 use crate::enrolment::renewal::{self, CERT_REFRESH_INTERVAL, FailureChangeLogger};
-use crate::enrolment::{EnrolmentError, Result};
+use crate::enrolment::{EnrolmentError, Result, copy};
 use crate::node::admin::admin_gateway::AdminGateway;
 use crate::outln;
 use crate::runtime::reactor::InputSender;
@@ -56,6 +56,9 @@ pub(in crate::node) async fn run_background(
     let resumed = this.blocking(|this| lock(&this.issuer).resume_storing_ca_key()).await;
     failures.log_if_changed(resumed, &this.log);
     loop {
+        if let Ok(true) = this.blocking(is_restart_ordered).await {
+            return to_core.put(Input::Stop);
+        }
         if let Ok(report) = this.blocking(build_enrolment_report).await
             && report != reported
         {
@@ -121,6 +124,10 @@ pub(in crate::node) async fn run_background(
     }
 }
 
+fn is_restart_ordered(this: &EnrolmentService) -> Result<bool> {
+    Ok(copy::is_new_database_ordered(&this.directory))
+}
+
 fn record_joined(this: &EnrolmentService) -> Result<()> {
     this.directory.change_note(|note| note.is_joining = false)
 }
@@ -168,6 +175,9 @@ fn build_enrolment_report(this: &EnrolmentService) -> Result<EnrolmentReport> {
         clocks,
         is_certified: certificate.is_issued_by(bundle.newest()),
         trusts_older: bundle.has_older_roots(),
+        copy_of: this
+            .original()
+            .map_or_else(String::new, |original| original.path().display().to_string()),
         original_used: used.map_or_else(String::new, |used| used.path.display().to_string()),
     })
 }

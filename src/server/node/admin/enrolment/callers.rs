@@ -5,17 +5,19 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use packmaster_core::admin::advice::address_taken_text;
 use packmaster_core::admin::model::Status;
 use packmaster_core::types::NodeId;
 use packmaster_proto::admin::AddMember;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::entry::request::Kind;
-use packmaster_proto::entry::{CaKey, Reply, node_request};
+use packmaster_proto::entry::{CaKey, Redeem, Reply, node_request};
 use slog::info;
 
 use super::moving::verify_and_adopt_address;
 use super::requests::execute_order_here;
 use super::{EnrolmentService, ask_core, fetch_status, member_peer_addresses, recovery, sharing};
+use crate::enrolment::address::is_same_address;
 use crate::enrolment::call::CallError;
 use crate::enrolment::ledger::{EnrolmentLedger, unix_time_s};
 use crate::enrolment::token::role_name;
@@ -79,6 +81,9 @@ async fn dispatch_request(
 ) -> Result<Reply> {
     if let EnrolmentMessage::Request(Kind::Redeem(redeem)) = call {
         // The core is not asked before the secret has been checked.
+        if !redeem.peer.is_empty() {
+            check_address_is_free(this, gateway, redeem.clone()).await?;
+        }
         let reply = this.blocking(move |this| lock(&this.issuer).redeem(&redeem)).await?;
         info!(this.log, "an invitation was used";
             "by" => %CertificateFields::parse(&reply.certificate)?.identity, "from" => %address);
@@ -130,6 +135,29 @@ async fn dispatch_request(
         }
         _ => refuse(UNKNOWN_REQUEST_MESSAGE),
     }
+}
+
+/// Refuses a new member at the address of another one, before its invitation is used up.
+async fn check_address_is_free(
+    this: &Arc<EnrolmentService>,
+    gateway: &AdminGateway,
+    redeem: Redeem,
+) -> Result<()> {
+    let mut unsaved = this.blocking(|this| EnrolmentLedger::read(&this.directory)).await?;
+    let name = unsaved.redeem(&redeem.secret, &redeem.public_key, unix_time_s())?.name;
+    let status = fetch_status(gateway).await?;
+    this.blocking(move |_| {
+        let mut others = status.nodes.iter().filter(|node| node.name != name);
+        match others.find(|node| is_same_address(&node.addresses.peer, &redeem.peer)) {
+            Some(owner) if owner.answering => refuse(format!(
+                "the member {} runs at {}: repeat the command with another --advertise or --port",
+                owner.name, owner.addresses.peer
+            )),
+            Some(owner) => refuse(address_taken_text(&owner.name, &owner.addresses.peer, true)),
+            None => Ok(()),
+        }
+    })
+    .await
 }
 
 async fn answer_request_needing_ca(

@@ -73,6 +73,7 @@ async fn prepare_and_execute_order(
 ) -> CallResult<Value> {
     let _turn = this.admin_order_lock.lock().await;
     if let Some(Kind::Invite(invite)) = &order.kind {
+        this.refusal_of_copy().map_or(Ok(()), refuse)?;
         move_peer_port_off_loopback(this, gateway, &invite.advertise, &order.asked_by).await?;
     }
     let needs_key = matches!(order.kind, Some(Kind::Invite(_))) || !order.copy_key_to.is_empty();

@@ -140,7 +140,7 @@ impl GenerationHandler {
         }
         cx.request_heartbeat();
         let why = format!(
-            "the agreed seal (P {}, F {}) was not made by this master: objects that it would drop may be in use",
+            "the agreed seal (seq {} to {}) was not made by this master: objects that it would drop may be in use",
             seal.mark_start_seq, seal.cut_seq
         );
         self.propose_pack_cancel(&why, cx);

@@ -1,0 +1,162 @@
+//! Who the members are, where they run, and changes of them that wait.
+
+use packmaster_proto::control::Member;
+
+use super::{Facts, Finding, advise_log};
+use crate::admin::advice::{Advice, advise_asking_another_node, advise_removal};
+use crate::admin::model::NodeStatus;
+use crate::admin::model::words::NodeRole;
+use crate::admin::status::exclusion::cause_sentence;
+use crate::control::Role;
+use crate::next_step::{NextStep, ctl, quoted, run};
+use crate::policy::quorums::is_needed_among;
+use crate::types::NodeId;
+
+pub(super) fn find_own_exclusion(facts: &Facts<'_>) -> Vec<Finding> {
+    let Some(exclusion) = facts.grounds.exclusion else { return Vec::new() };
+    let name = &facts.status.answered_by;
+    let ask = advise_asking_another_node(facts.view, facts.status);
+    let advice =
+        facts.advice_about_or(name, ask.unwrap_or_else(|| advise_log(name, "shows the details")));
+    vec![
+        Finding::new(cause_sentence(facts.status, exclusion), advice)
+            .about(name)
+            .omit_from_summary(),
+    ]
+}
+
+pub(super) fn find_outdated_members(facts: &Facts<'_>) -> Vec<Finding> {
+    let view = facts.view;
+    let master = view.serving_master().filter(|_| view.has_outdated_members());
+    let Some(master) = master.and_then(|id| view.member(id)) else { return Vec::new() };
+    let name = &master.name;
+    if let Some(Member { name: other, peer, .. }) = view.unknown_member() {
+        let text = format!(
+            "{name} seems to run on an old copy of its directory, since {other} at {peer} knows members that were \
+             added later. What clients commit at {name} does NOT reach those members."
+        );
+        let why = "shows those members. Then see \"A copy has become a second cluster\" in guides/trouble.md";
+        let advice = run("packmaster status", why).on(format!("the host of {other}"));
+        return vec![Finding::new(text, advice).about(name).advise_first()];
+    }
+    let text = format!(
+        "{name} seems to run on an old copy of its directory, since a proxy has served members that were added later. \
+         What clients commit at {name} does NOT reach those members."
+    );
+    let why = "names those members: start them. It also says how to continue if their disks are gone for good. \
+        If that proxy is gone too, a restart of this node ends the warning";
+    vec![
+        Finding::new(text, run("packmaster proxy status", why).on("a proxy's host"))
+            .about(name)
+            .advise_first(),
+    ]
+}
+
+pub(super) fn find_old_copies(facts: &Facts<'_>) -> Vec<Finding> {
+    let finding = |(Member { name, .. }, lone_commits): (&Member, Option<u64>)| {
+        let commits = match lone_commits {
+            Some(0) => " It has no commits of its own.",
+            Some(_) => "",
+            None => " It may have acknowledged commits alone, which only that directory has.",
+        };
+        let text = format!("{name} has a data directory in which it is the only voter.{commits}");
+        Finding::new(text, facts.advice_about(name)).about(name)
+    };
+    facts.view.sole_voter_copies().map(finding).collect()
+}
+
+pub(super) fn find_shared_addresses(facts: &Facts<'_>) -> Vec<Finding> {
+    let view = facts.view;
+    let finding = |member: &Member| {
+        let Member { name, peer, .. } = member;
+        let other = &view.successor_at_address(member)?.name;
+        let text = format!(
+            "{name} and {other} have the same address, {peer}, so only one of them can run."
+        );
+        let why = format!(
+            "{other} has taken the place of {name}. If {name} has only moved, run `packmaster ctl member set {} --peer \
+             HOST:PORT` instead",
+            quoted(name)
+        );
+        let finding = Finding::new(text, advise_removal(facts.status, name, why)).about(name);
+        Some(if view.raft_leader.is_some() { finding.advise_first() } else { finding })
+    };
+    view.state
+        .members
+        .iter()
+        .filter(|member| !view.state.leaving.contains(&member.id))
+        .filter_map(finding)
+        .collect()
+}
+
+pub(super) fn find_shared_host(facts: &Facts<'_>) -> Vec<Finding> {
+    let voters = &facts.grounds.voters_on_one_host;
+    let Some(last) = voters.last() else { return Vec::new() };
+    let names = voters.join(" and ");
+    let text =
+        format!("{names} run on the same host, and the other voters cannot continue without them.");
+    let why = format!(
+        "add a voter on another host. Then remove {last}: `packmaster ctl member remove {}`",
+        quoted(last)
+    );
+    let others = facts.view.raft_voters().len() - voters.len();
+    let advice = match facts.status.authority {
+        _ if others >= voters.len() => {
+            advise_removal(facts.status, last, "the other hosts then have a majority".into())
+        }
+        Some(_) => run("packmaster invite", why),
+        None => ctl("member add --help", why),
+    };
+    vec![Finding::new(text, advice).about(&names)]
+}
+
+pub(super) fn find_waiting_removals(facts: &Facts<'_>) -> Vec<Finding> {
+    let view = facts.view;
+    let finding = |member: &Member| {
+        let node = facts.status.node(&member.name)?;
+        let change = match Role::of(member) {
+            _ if view.state.leaving.contains(&member.id) => "leave the cluster",
+            Some(Role::Learner) if !node.is(NodeRole::Learner) => "become a learner",
+            _ => return None,
+        };
+        let (why, advice) = why_departure_waits(facts, node)?;
+        Some(
+            Finding::new(format!("{} waits to {change}, {why}.", node.name), advice)
+                .about(&node.name),
+        )
+    };
+    view.state.members.iter().filter_map(finding).collect()
+}
+
+/// The conditions under which `failover::members` takes no step.
+fn why_departure_waits(facts: &Facts<'_>, node: &NodeStatus) -> Option<(String, NextStep)> {
+    let Facts { view, status, .. } = facts;
+    let id = NodeId(node.id);
+    let runs = |other| view.fresh_beat(other).is_some();
+    let others = || status.nodes.iter().filter(|other| other.id != node.id);
+    if is_needed_among(id, &view.raft_voters(), false, runs)
+        || is_needed_among(id, &view.voters(), view.may_drop_data_voters(), runs)
+    {
+        let absent = &others().find(|other| other.raft_voter && !other.answering)?.name;
+        let why = format!(
+            "because too few voters would run without it: bring {absent} back, or remove it too"
+        );
+        Some((why, facts.advice_about(absent)))
+    } else if status.master.is_none() {
+        Some((
+            "until a master serves".to_owned(),
+            facts.advice_or(|_| true, Advice::ReadHistory.step()),
+        ))
+    } else if status.paused {
+        Some(("because elections are paused".to_owned(), Advice::Resume.step()))
+    } else if status.pack.is_some() {
+        Some(("until the pack has ended".to_owned(), Advice::FollowPack.step()))
+    } else if node.is(NodeRole::Master) && !others().any(|other| other.eligible && other.in_step) {
+        Some((
+            "until another node can be master".to_owned(),
+            ctl("status --all", "shows why no node could take over"),
+        ))
+    } else {
+        None
+    }
+}

@@ -1,0 +1,102 @@
+//! What the simulator lacks: hosts, addresses and the words of a waiting removal.
+
+use super::*;
+use crate::admin::model::Certainty::{Disproved, Proved, Unknown};
+
+fn problem_text(view: &ClusterView, code: &str) -> Option<String> {
+    status(view)
+        .problems
+        .into_iter()
+        .find(|problem| problem.code == code)
+        .map(|problem| problem.text)
+}
+
+fn on_hosts(hosts: &[&str]) -> ClusterView {
+    let mut view = cluster(hosts.len() as u64);
+    for (member, host) in view.state.members.iter_mut().zip(hosts) {
+        member.peer = format!("{host}:{}", 3970 + member.id);
+    }
+    view
+}
+
+#[test]
+fn no_survival_is_promised_if_one_of_several_hosts_is_needed() {
+    for (hosts, expected) in [
+        (&["a", "b", "c"][..], Proved),
+        (&["a", "A", "c"], Disproved),
+        (&["a", "a", "a"], Proved),
+        (&["127.0.0.1", "127.0.0.1", "127.0.0.2"], Proved),
+        (&["a", "a", "b", "b", "c"], Proved),
+        (&["a", "a", "a", "b", "c"], Disproved),
+        (&["a", "a", "b", "c"], Disproved),
+    ] {
+        let view = on_hosts(hosts);
+        let StatusReport { status, claims, .. } = report(&view);
+        assert_eq!(claims.survives_failure, expected, "{hosts:?}");
+        assert_eq!(
+            problem_text(&view, "host_shared").is_some(),
+            expected == Disproved,
+            "{hosts:?}"
+        );
+        assert_eq!(
+            status.summary.contains("more failure"),
+            expected == Proved,
+            "{}",
+            status.summary
+        );
+        assert_eq!(status.survives_failures as usize, (hosts.len() - 1) / 2);
+    }
+}
+
+#[test]
+fn containers_with_different_addresses_share_the_host_of_their_kernel() {
+    for (kernels, expected) in [([1, 1, 2], Disproved), ([1, 2, 3], Proved), ([1, 1, 1], Proved)] {
+        let mut view = cluster(3);
+        for (id, kernel) in (1..).zip(kernels) {
+            let process = Process { kernel, network: id, ..Process::default() };
+            edit(&mut view, id).report.as_mut().unwrap().process = Some(process);
+        }
+        assert_eq!(report(&view).claims.survives_failure, expected, "{kernels:?}");
+    }
+}
+
+#[test]
+fn silence_proves_nothing_and_closed_ports_prove_only_that_commits_wait() {
+    let mut view = cluster(3);
+    silence(&mut view, 1);
+    silence(&mut view, 3);
+    assert_eq!(report(&view).claims.by_name().map(|(_, certainty)| certainty), [Unknown; 5]);
+    view.refused.extend([NodeId(1), NodeId(3)]);
+    let claims = report(&view).claims;
+    assert_eq!((claims.takes_commits, claims.commits_are_safe), (Disproved, Unknown));
+}
+
+#[test]
+fn of_two_members_with_one_address_the_older_is_to_be_removed() {
+    let mut view = cluster(4);
+    view.state.members[3].peer = view.state.members[2].peer.clone();
+    silence(&mut view, 3);
+    view.accepting.insert(NodeId(3));
+    assert!(problem_text(&view, "address_shared").unwrap().starts_with("n3 and n4"));
+    let commands = Vec::from_iter(report(&view).steps.into_iter().map(|step| step.command));
+    assert_eq!(commands[0], "packmaster ctl member remove n3");
+    assert!(commands.iter().all(|command| !command.contains("stop")), "{commands:?}");
+}
+
+#[test]
+fn a_waiting_removal_names_its_cause() {
+    let mut view = cluster(3);
+    view.state.leaving = vec![2];
+    assert_eq!(problem_text(&view, "removal_waiting"), None);
+    silence(&mut view, 3);
+    let text = problem_text(&view, "removal_waiting").unwrap();
+    assert!(text.starts_with("n2 waits to leave") && text.contains("bring n3 back"), "{text}");
+}
+
+#[test]
+fn no_successor_is_promised_that_needs_a_voter_which_takes_no_part() {
+    let mut view = cluster(3);
+    assert_eq!(report(&view).claims.has_successor, Proved);
+    edit(&mut view, 3).takes_part = false;
+    assert_eq!(report(&view).claims.has_successor, Disproved);
+}
