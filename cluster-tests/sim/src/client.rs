@@ -240,6 +240,11 @@ impl Client {
         (self.wait == Wait::CommitEnd).then_some(self.tag)
     }
 
+    /// Whether the client sends the data of a commit in its next turn.
+    pub fn is_about_to_send_data(&self) -> bool {
+        self.wait == Wait::Nothing && matches!(self.todo, Some(Todo::Data))
+    }
+
     /// Whether this client waits for the answer to a sync.
     pub fn awaits_sync(&self) -> bool {
         self.wait == Wait::Sync

@@ -72,6 +72,7 @@ pub struct ReportedState {
     pub phase: String,
     pub is_master: bool,
     pub leads: bool,
+    pub votes: bool,
     /// Whether elections count the node's reports: it has lost nothing, or has recovered everything.
     pub counts: bool,
     /// The node knows that its file is missing data, and is fetching it.
@@ -494,12 +495,25 @@ impl Ledger {
         })
     }
 
-    /// Whether the disk has the transaction in its current file, in a newer one, or below the cut of its current file.
+    /// Whether the disk has the transaction, or had it before it was damaged.
     fn has(&self, node: usize, seq: u64, data: &Hash) -> bool {
         let view = &self.disks[node];
-        if seq <= view.had_below || view.had.contains(&(seq, *data)) {
-            return true;
-        }
+        seq <= view.had_below || view.had.contains(&(seq, *data)) || self.still_has(node, seq, data)
+    }
+
+    /// Whether the disk has a client's commit at present.
+    pub fn still_has_commit(&self, node: usize, seq: u64, tag: &[u8; 16]) -> bool {
+        self.tags[tag].iter().any(|(at, data)| *at == seq && self.still_has(node, seq, data))
+    }
+
+    /// The epoch that the disk has promised.
+    pub fn promise(&self, node: usize) -> u64 {
+        self.disks[node].promise
+    }
+
+    /// Whether the disk has the transaction in its current file, in a newer one, or below the cut of its current file.
+    fn still_has(&self, node: usize, seq: u64, data: &Hash) -> bool {
+        let view = &self.disks[node];
         let Some(current) = view.current.and_then(|number| view.files.get(&number)) else {
             return false;
         };

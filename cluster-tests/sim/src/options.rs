@@ -34,6 +34,14 @@ pub enum MissedChanges {
     DiskReset,
 }
 
+/// What an operator has to repair by following the status (`world/operator.rs`).
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Trouble {
+    RandomFaults,
+    /// See `world/mishaps.rs`.
+    Mishaps,
+}
+
 #[derive(Clone, Debug)]
 pub struct Options {
     pub nodes: usize,
@@ -93,6 +101,8 @@ pub struct Options {
     pub rot_in_snapshots: bool,
     /// With `rollbacks`: a rollback undoes several elections.
     pub loses_epochs: bool,
+    /// The spares become voters, and then the first node comes up alone from a snapshot.
+    pub returns_to_single_node: bool,
     /// Simulated milliseconds with faults. Afterwards all faults end, and the cluster must settle.
     pub faults_ms: u64,
     /// Whether to print the trace while it grows.
@@ -132,6 +142,8 @@ pub struct Options {
     pub damages_sole_voter: bool,
     /// After the faults, the same bit flips on all running nodes: in live data, and then in garbage.
     pub common_rot: bool,
+    /// No disk is admitted and no pause is ended, unless the status advises it.
+    pub operator: Option<Trouble>,
     /// In this many of 1,000 runs, a pack is requested at the end.
     pub last_pack_permille: u64,
     /// At the end, a client of each node and proxy stores a large commit beside fast writers of the same object.
@@ -152,6 +164,8 @@ pub struct Options {
     pub disk_bytes: Option<u64>,
     /// With `disk_bytes`: the nodes have reserves, and another program fills their disks.
     pub has_reserves: bool,
+    /// The greatest commit that the memory of each node allows, and then of each proxy. Further ones have no limit.
+    pub commit_bytes_by_host: Vec<u64>,
 }
 
 /// What a slow job does (`world::slow_jobs`).
@@ -251,6 +265,8 @@ impl Default for Options {
             rot_all: false,
             damages_sole_voter: false,
             common_rot: false,
+            operator: None,
+            returns_to_single_node: false,
             last_pack_permille: 250,
             starving: false,
             slow_job: None,
@@ -261,6 +277,7 @@ impl Default for Options {
             physics: None,
             disk_bytes: None,
             has_reserves: false,
+            commit_bytes_by_host: Vec::new(),
         }
     }
 }
@@ -305,6 +322,15 @@ impl Options {
     pub fn with_proxies() -> Options {
         let favour = vec![(weight::CRASH, 20), (weight::PACK, 20)];
         Options { proxies: 2, clients: 6, siege_permille: 0, favour, ..Options::default() }
+    }
+
+    /// Like `with_proxies`, with large commits that fit into the memory only one or two at a time.
+    pub fn with_memory_limits() -> Options {
+        Options {
+            physics: Some(ThroughputLimits::FAST),
+            commit_bytes_by_host: vec![crate::physics::TRANSACTION_BYTES_MAX / 2; 4],
+            ..Options::with_proxies()
+        }
     }
 
     /// Like `with_proxies`, and the proxies have `max_staleness`.
@@ -357,6 +383,18 @@ impl Options {
     pub fn with_rollbacks() -> Options {
         let favour = vec![(weight::PACK, 2), (weight::PACK_AGAIN, 0), (weight::PROMOTE, 40)];
         Options { rollbacks: 2, favour, durability: Some("majority"), ..Options::with_proxies() }
+    }
+
+    pub fn with_return_to_single_node() -> Options {
+        Options {
+            nodes: 1,
+            spares: 2,
+            returns_to_single_node: true,
+            faults: false,
+            faults_ms: 1000,
+            last_pack_permille: 0,
+            ..Options::with_proxies()
+        }
     }
 
     /// Like `with_rollbacks`, and bits often flip on one disk.
@@ -491,6 +529,39 @@ impl Options {
         Options { nodes, spares, away: true, ..Options::around_a_scenario("majority") }
     }
 
+    /// Rounds of mishaps in a cluster of three, four or five, as the seed determines.
+    pub fn of_mishaps(seed: u64) -> Options {
+        let shapes =
+            [(3, false), (3, false), (3, false), (3, true), (4, false), (5, false), (5, true)];
+        let (nodes, witness) = shapes[seed as usize % shapes.len()];
+        Options { witness, ..Options::with_mishaps(nodes) }
+    }
+
+    pub fn with_mishaps(nodes: usize) -> Options {
+        Options {
+            nodes,
+            spares: 1,
+            operator: Some(Trouble::Mishaps),
+            faults: false,
+            faults_ms: 1500,
+            last_pack_permille: 0,
+            ..Options::around_a_scenario("majority")
+        }
+    }
+
+    /// Random faults that often cost a disk, and an operator afterwards.
+    pub fn with_operator() -> Options {
+        let favour = [weight::IMAGE, weight::ROLLBACK, weight::REPLACE, weight::LOSE]
+            .map(|kind| (kind, 12))
+            .to_vec();
+        Options {
+            operator: Some(Trouble::RandomFaults),
+            favour,
+            siege_permille: 0,
+            ..Options::default()
+        }
+    }
+
     pub fn with_missed_changes(nodes: usize, how: MissedChanges) -> Options {
         let usual = Options::around_a_scenario("majority");
         Options {
@@ -523,7 +594,7 @@ impl Options {
 
     /// Whether the voters can change during the run.
     pub fn voters_change(&self) -> bool {
-        self.spares > 0 || self.witness || self.away || self.rescue
+        self.spares > 0 || self.witness || self.away || self.rescue || self.operator.is_some()
     }
 
     /// How many of the first members keep the data.

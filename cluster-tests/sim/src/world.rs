@@ -7,6 +7,7 @@
 //! `inject` (faults), `siege` (low bandwidth), `machines` (speeds) and `liveness` (the end of a run).
 
 mod away;
+mod claims;
 mod clients;
 mod common_rot;
 mod copies;
@@ -27,10 +28,13 @@ mod machines;
 mod maintenance;
 mod many_objects;
 mod members;
+mod memory;
+mod mishaps;
 mod missed_changes;
 mod most;
 mod network;
 mod obstacles;
+mod operator;
 mod process;
 mod progress;
 mod proxies;
@@ -103,6 +107,8 @@ pub struct World {
     askers: AdminRequests,
     /// The requests of administrators that are not answered yet, by number.
     open_requests: BTreeMap<u64, requests::OpenRequest>,
+    claims: claims::ClaimChecker,
+    memory: memory::CommitWatch,
     copies: copies::Copies,
     crowded: crowded::CrowdedDisks,
     maintainer: maintenance::MaintenanceAdminState,
@@ -259,12 +265,18 @@ impl World {
             conns_made: 0,
             askers: AdminRequests::default(),
             open_requests: BTreeMap::new(),
+            claims: claims::ClaimChecker::new(seed),
+            memory: Default::default(),
             copies: copies::Copies::default(),
             crowded: Default::default(),
             maintainer: Default::default(),
             restorer: Default::default(),
             promises: Default::default(),
-            ledger: Ledger::new(nodes, options.data_nodes(), options.spares > 0 || options.rescue),
+            ledger: Ledger::new(
+                nodes,
+                options.data_nodes(),
+                options.spares > 0 || options.rescue || options.operator.is_some(),
+            ),
             status_asked: None,
             members: None,
             book: ClientLog::default(),
@@ -353,6 +365,8 @@ impl World {
         self.begin_copies();
         let are_members_scripted = self.options.away
             || self.options.missed_changes.is_some()
+            || self.options.operator.is_some()
+            || self.options.returns_to_single_node
             || self.options.crowding.is_some();
         if self.options.spares > 0 && !are_members_scripted {
             self.at(1_500_000, Event::Members);
@@ -385,6 +399,8 @@ impl World {
             self.change_disks_behind_a_member();
         } else if let Some(how) = self.options.missed_changes {
             self.start_after_missed_changes(how);
+        } else if self.options.returns_to_single_node {
+            self.return_to_single_node();
         } else if self.options.loses_disk {
             self.change_disk_beside_a_witness();
         } else if self.options.has_reserves {
@@ -400,6 +416,9 @@ impl World {
         let faults_until = faults_until.max(self.now + faults_until / 2);
         if self.until(faults_until, |world| world.unprovable) && !self.says_it_heals() {
             return self.check_recovers_as_said();
+        }
+        if self.options.operator.is_some_and(|trouble| !self.call_operator(trouble)) {
+            return;
         }
         self.ask_as_balancer();
         self.come_to_rest();
@@ -490,6 +509,7 @@ impl World {
         self.trace.set_now(at);
         self.book.now_us = at;
         self.handle(event);
+        self.check_claims_if_due();
         self.events += 1;
         assert!(self.events < EVENTS_MAX, "violated Liveness: the cluster never becomes idle");
         true
@@ -573,6 +593,8 @@ impl World {
             Event::NoLag => self.lag_us = 0,
             Event::NoLate => self.late = LateMessages::default(),
             Event::Ask { .. } if self.mending => {}
+            Event::Repair { .. } | Event::Unhold { .. }
+                if self.options.operator.is_some() && !self.mending => {}
             Event::Ask { by, verb } | Event::Repair { by, verb } => _ = self.ask(by, verb),
             Event::Maintain => self.maintain(),
             Event::Restorer => self.restorer_turn(),

@@ -11,6 +11,9 @@ pub fn options_of(seed: u64) -> Options {
     if rng.chance(500) {
         return Options::of_long_run(seed);
     }
+    if rng.chance(200) {
+        return Options::of_mishaps(seed);
+    }
     let mut kinds = under_random_faults();
     kinds.extend(around_one_hardship(&mut rng));
     kinds.swap_remove(rng.index(kinds.len()))
@@ -33,8 +36,11 @@ fn under_random_faults() -> Vec<Options> {
         Options::with_accepted_loss(),
         Options { nodes: 5, ..Options::with_witness() },
         Options::with_proxies(),
+        Options::with_memory_limits(),
+        Options { spares: 2, ..Options::with_proxies() },
         Options { forgets_proxies: true, ..Options::with_proxies() },
         Options { loses_epochs: true, ..Options::with_rollbacks() },
+        Options::with_operator(),
         Options::with_indexes(),
         Options::with_older_version(),
         Options::with_wrong_restores(),
@@ -80,6 +86,7 @@ fn around_one_hardship(rng: &mut Rng) -> Vec<Options> {
         Options::with_late_beats(),
         Options::with_only_node(),
         Options::with_questions(),
+        Options::with_return_to_single_node(),
         Options::with_stalls(),
         Options::with_starving(),
     ]

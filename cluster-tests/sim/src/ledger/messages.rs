@@ -161,6 +161,7 @@ impl Ledger {
             phase: phase.unwrap_or_default().to_owned(),
             is_master: beat.open,
             leads: beat.raft_leader == from as u64 + 1,
+            votes: beat.takes_part,
             counts: beat.quarantined.is_none(),
             recovers: beat.quarantined.as_ref().is_some_and(|quarantine| {
                 matches!(

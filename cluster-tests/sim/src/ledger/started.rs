@@ -118,6 +118,8 @@ impl Ledger {
             let whom = view.node as usize - 1;
             let wiped = self.disks[whom].fate == DiskCondition::Replaced;
             if !wiped || view.disk_uuid[..] != [whom as u8 + 1; 16] {
+                // The first disk may be admitted again, and then be lost a second time.
+                self.started[from].knows_wiped.remove(&whom);
                 continue;
             }
             let since = *self.started[from].knows_wiped.entry(whom).or_insert(lived_us);

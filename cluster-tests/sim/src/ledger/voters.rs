@@ -102,22 +102,24 @@ impl Ledger {
         self.disks[node].given_up = true;
     }
 
+    /// The voters of the last epoch with a commit, and all sets of voters that were proposed since.
+    pub fn possible_voters(&self) -> impl Iterator<Item = &Set> {
+        self.voters.since(self.voters.committed.last().copied().unwrap_or(0))
+    }
+
     /// Whether this node has committed as the only voter, and no others were proposed since.
     pub fn is_alone(&self, node: usize) -> bool {
-        let last = self.voters.committed.last().copied().unwrap_or(0);
-        self.voters.since(last).all(|voters| *voters == [node].into())
+        self.possible_voters().all(|voters| *voters == [node].into())
     }
 
     /// Whether this node has committed as a voter, and no voters without it were proposed since.
     pub fn is_voter(&self, node: usize) -> bool {
-        let last = self.voters.committed.last().copied().unwrap_or(0);
-        self.voters.since(last).all(|voters| voters.contains(&node))
+        self.possible_voters().all(|voters| voters.contains(&node))
     }
 
     /// Whether this node is the only voter, or was proposed as the only one.
     pub fn may_be_alone(&self, node: usize) -> bool {
-        let last = self.voters.committed.last().copied().unwrap_or(0);
-        self.voters.since(last).any(|voters| *voters == [node].into())
+        self.possible_voters().any(|voters| *voters == [node].into())
     }
 
     /// Records an accepted loss: this node replaces the abandoned sole voter, and its report alone can elect.

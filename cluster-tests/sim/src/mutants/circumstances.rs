@@ -297,6 +297,12 @@ pub fn options_for(mutant: Mutant) -> Options {
         M::OldMajorityAwaited | M::NewerMemberUnheard => {
             Options::with_missed_changes(3, MissedChanges::NeverReceived)
         }
+        M::SafeWithoutVoters
+        | M::OwnMembersBelieved
+        | M::AbsentMemberStays
+        | M::ExcludedNodeAdvises => Options::with_mishaps(3),
+        M::ReplaceNeverForced => Options::with_mishaps(5),
+        M::FormerVotersFollowed | M::KnownVotersForgotten => Options::with_return_to_single_node(),
         M::CutOffStaysReady => Options::with_cuts(),
         M::QuietLaneIgnored | M::LinksNotProbed | M::CutOffElectedAgain => {
             Options::with_hindrance(StallScenario::Master)

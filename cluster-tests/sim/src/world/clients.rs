@@ -218,12 +218,15 @@ impl World {
             }
             if alone {
                 self.count("acknowledged by the master alone");
+            } else {
+                self.claims.on_acknowledged_by_majority(seq, tag, self.now);
             }
             // A longer commit would wait for the large one, since it uses the same lane.
             let is_small = 2 * self.clients[client].sending_bytes < self.small_commit_max;
             if self.watched == Some(client) && is_small {
                 self.slowest_us = self.slowest_us.max(self.now - sent_at);
             }
+            self.proxies.have_acknowledged.extend(node.checked_sub(self.hosts.len()));
             self.note_large(client);
             self.note_carried(&tag);
             self.book.acknowledged(&tag, seq, local, alone);

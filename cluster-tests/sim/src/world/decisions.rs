@@ -34,6 +34,7 @@ impl World {
             let what = match command.kind {
                 Some(Command::Fence(fence)) => {
                     self.trace.line(format_args!("FENCE {:?}: {}", fence.reason(), fence.why));
+                    self.memory.on_election(fence.reason(), self.now);
                     self.fences.push((self.now, fence.reason() == Reason::Promote));
                     match fence.reason() {
                         Reason::Promote if fence.scheduled != 0 => "election: scheduled promote",

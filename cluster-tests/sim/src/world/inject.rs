@@ -338,7 +338,7 @@ impl World {
     }
 
     /// Removes files. The node must notice that, and take no part before it has recovered them.
-    fn lose(&mut self, node: usize, what: LostFile, in_a_file: bool) -> bool {
+    pub(super) fn lose(&mut self, node: usize, what: LostFile, in_a_file: bool) -> bool {
         if !self.hosts[node].medium.lock().vanish(what) {
             return false;
         }
@@ -361,7 +361,7 @@ impl World {
 
     /// Resets a disk to an older image, or replaces it by an empty disk. The node must take no part until the other
     /// nodes have readmitted it.
-    fn swap_disk(&mut self, node: usize, fault: &Fault) -> bool {
+    pub(super) fn swap_disk(&mut self, node: usize, fault: &Fault) -> bool {
         let image = self.hosts[node].image.take();
         if let Fault::Rollback { .. } = fault {
             let Some(image) = &image else { return false };
@@ -432,7 +432,9 @@ impl World {
     fn is_known_to_lack(&self, node: usize, epoch: u64, seq: u64) -> bool {
         let heard = self.ledger.heard_acks(node, epoch).is_some_and(|acked| acked > seq);
         let remembers = |master: usize| master != node && goes_on(&self.hosts[master]);
-        heard && self.ledger.master().is_some_and(remembers)
+        // A master neither counts nor remembers what a learner acknowledges.
+        let is_counted = self.ledger.possible_voters().any(|voters| voters.contains(&node));
+        heard && is_counted && self.ledger.master().is_some_and(remembers)
     }
 
     /// Heals all other nodes, and injects no faults for a while.

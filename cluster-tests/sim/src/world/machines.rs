@@ -197,7 +197,7 @@ impl World {
     pub(super) fn is_fair_close(&self, client: usize, reason: &str, limit: Option<&'static str>) {
         let of_time = ["wait_max", "command_max"];
         assert!(
-            limit.is_none_or(|limit| of_time.contains(&limit)),
+            limit.is_none_or(|limit| of_time.contains(&limit)) || self.is_commit_oversized(client),
             "violated FairLimits: c{} was disconnected, but has exceeded no limit: {reason}",
             self.clients[client].id
         );

@@ -166,7 +166,7 @@ impl World {
     }
 
     /// Restarts every node that has lost its identity with an empty directory, as its error message advises.
-    fn start_without_identity(&mut self) {
+    pub(super) fn start_without_identity(&mut self) {
         for node in 0..self.hosts.len() {
             let host = &mut self.hosts[node];
             if host.out.take_if(|why| why.contains("move the directory away")).is_some() {

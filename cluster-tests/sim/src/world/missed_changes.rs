@@ -98,7 +98,7 @@ impl World {
         self.check_majority_elects(&running);
     }
 
-    fn removal_or_demotion(&mut self, node: usize) -> Verb {
+    pub(super) fn removal_or_demotion(&mut self, node: usize) -> Verb {
         if self.rng.chance(500) {
             return Verb::RemoveMember(RemoveMember {
                 node: name(node),

@@ -16,6 +16,7 @@ use packmaster_core::storage::reserve;
 use packmaster_core::storage::task::{CURRENT, DiskTaskExecutor};
 use packmaster_core::storage::{Disk, synced};
 use packmaster_core::types::{BootId, NodeId, Now};
+use packmaster_proto::control;
 
 use super::{Event, Host, Process, World};
 use crate::disk::MemoryCorruptionDisk;
@@ -73,7 +74,10 @@ impl World {
             cluster: CLUSTER.into(),
             version: "simulated".into(),
             command_level: if self.options.older_version && node == 1 { 0 } else { COMMAND_LEVEL },
-            process: Default::default(),
+            process: control::Process {
+                memory: self.memory_limit_of(node).map(Box::new),
+                ..self.process_description(node)
+            },
             me: self.member(node),
             members,
             timing: Timing {
@@ -136,6 +140,16 @@ impl World {
             disk,
             log: self.trace.logger(),
         }
+    }
+
+    /// An operator's nodes are services, so that the advice can name their units.
+    fn process_description(&self, node: usize) -> control::Process {
+        let service = |_| control::Process {
+            pid: 1,
+            unit: format!("packmaster-n{}", node + 1),
+            ..Default::default()
+        };
+        self.options.operator.map(service).unwrap_or_default()
     }
 
     pub(super) fn large_commit_bytes(&self) -> u64 {

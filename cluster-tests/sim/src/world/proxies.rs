@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use packmaster_core::durus::{CloseReason, Limits};
 use packmaster_core::node::{Action, Input};
-use packmaster_core::proxy::{FullStatus, Proxy, Setup};
+use packmaster_core::proxy::{FullStatus, KnownVoters, Proxy, Setup};
 use packmaster_core::types::{BootId, ConnId, LinkId, Now};
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{Pack, PackVerb};
@@ -39,6 +39,10 @@ pub(super) struct Proxies {
     pub enrolled: BTreeSet<u64>,
     /// The pack in progress is a restore that forgets all proxies.
     pub are_doomed: bool,
+    /// What each proxy has on its disk.
+    stored_voters: BTreeMap<usize, Option<KnownVoters>>,
+    /// The proxies that have acknowledged a commit since this was last cleared.
+    pub(super) have_acknowledged: BTreeSet<usize>,
 }
 
 struct ProxyProcess {
@@ -110,7 +114,7 @@ impl World {
                 }
                 self.put_proxy(proxy, input);
             }
-            ProxyEvent::Fault if self.mending => {}
+            ProxyEvent::Fault if self.mending || self.scenario.is_some() => {}
             ProxyEvent::Fault => self.proxy_fault(),
         }
     }
@@ -189,6 +193,10 @@ impl World {
         }
     }
 
+    pub(super) fn accept_rollback_at_proxies(&mut self) {
+        self.proxies.all.iter_mut().flatten().for_each(|process| process.core.accept_rollback());
+    }
+
     pub(super) fn node_changes_of_proxy(&mut self, proxy: usize) -> u64 {
         self.running(proxy).core.status().node_changes
     }
@@ -198,7 +206,8 @@ impl World {
         links.into_iter().for_each(|link| self.break_link(link, 3000));
     }
 
-    fn with_options(&self, mut core: Proxy) -> Proxy {
+    fn with_options(&self, proxy: usize, mut core: Proxy) -> Proxy {
+        core.set_memory_limit(self.memory_limit_of(self.hosts.len() + proxy));
         self.options.max_staleness_us.into_iter().for_each(|us| core.allow_local_reads(us));
         self.options.snapshot_reads_ms.into_iter().for_each(|ms| core.allow_snapshot_reads(ms));
         core.with_large_commit_threshold(self.large_commit_bytes())
@@ -217,7 +226,7 @@ impl World {
             self.count("handover while clients wait");
         }
         let core = Proxy::restore(self.proxy_setup(proxy), &saved).expect("it was just saved");
-        self.running(proxy).core = self.with_options(core);
+        self.running(proxy).core = self.with_options(proxy, core);
         std::mem::take(&mut self.running(proxy).links)
             .into_values()
             .for_each(|link| self.break_link(link, 3000));
@@ -230,8 +239,11 @@ impl World {
     fn start_proxy(&mut self, proxy: usize) {
         self.trace.line(format_args!("p{proxy} starts"));
         self.proxies.made += 1;
-        let core = Proxy::new(self.proxy_setup(proxy));
-        let core = self.with_options(core);
+        let mut core = Proxy::new(self.proxy_setup(proxy));
+        if let Some(Some(voters)) = self.proxies.stored_voters.get(&proxy) {
+            core.remember_voters(voters.clone());
+        }
+        let core = self.with_options(proxy, core);
         let (life, (inbox, conns, links)) = (self.proxies.made, Default::default());
         self.proxies.all[proxy] = Some(ProxyProcess {
             core,
@@ -360,6 +372,9 @@ impl World {
         if process.core.deadline() <= now.mono_us {
             process.core.step(now, Input::Tick, &mut out);
         }
+        self.proxies
+            .stored_voters
+            .extend(process.core.take_changed_voters().map(|voters| (proxy, voters)));
         let next = process.core.deadline().max(self.now + 20);
         self.wake_proxy_at(proxy, next);
         for action in out {
@@ -470,6 +485,14 @@ impl World {
             () if reason.contains("outcome unknown: based on") => {
                 "proxy's commit is older than the master remembers"
             }
+            () if reason.contains("not sent again")
+                && self.may_commit_be_abandoned(client, conn) =>
+            {
+                "commit abandoned"
+            }
+            () if reason.contains("has a memory limit") && self.is_commit_oversized(client) => {
+                "commit too large"
+            }
             () => panic!(
                 "violated ClientsStay: p{proxy} disconnects c{}: {reason}",
                 self.clients[client].id
@@ -510,7 +533,7 @@ impl World {
                     format!("{message:?}")
                 ));
             }
-            if !self.mending && self.rng.chance(BREAKS_PERMILLE) {
+            if !self.mending && self.scenario.is_none() && self.rng.chance(BREAKS_PERMILLE) {
                 self.break_link(link, 3000);
             }
         }

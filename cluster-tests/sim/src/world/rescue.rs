@@ -33,6 +33,7 @@ impl World {
     fn give_up_what_lacks(&mut self, node: usize, has_all: usize) -> u64 {
         let (_, old) = self.ledger.current(has_all).expect("it has a file");
         self.judge_copies(old);
+        self.claims.excuse_earlier_commits();
         let kept = self.ledger.give_up_what_lacks(node, old);
         let (remaining, _) =
             self.ledger.history(self.ledger.current(node).expect("it has a file").1);

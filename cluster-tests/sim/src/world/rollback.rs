@@ -10,9 +10,60 @@ use super::{Event, World};
 use crate::disk::Image;
 use crate::{judge as history, oids};
 
+/// For how long the node from a snapshot runs alone, in microseconds. No fault of a proxy lasts so long.
+const ALONE_US: u64 = 6_000_000;
+const ACCEPT_EVERY_US: u64 = 200_000;
+
 impl World {
     /// Takes simultaneous snapshots of all disks, runs for a while, and rolls the disks back to the snapshots.
     pub(super) fn roll_all_back(&mut self) {
+        self.roll_all_back_after(World::run_history_that_gets_lost);
+    }
+
+    /// Checks ProxyNeverGoesBack. A single node grows to three voters, and then comes up alone from its snapshot.
+    pub(super) fn return_to_single_node(&mut self) {
+        self.wait_until("the first commit", |world| world.book.acked > 0);
+        self.roll_all_back_after(|world| {
+            for spare in 1..world.hosts.len() {
+                world.add_spare(spare, "voter");
+                world.wait_until("the new member to count", |world| world.ledger.is_voter(spare));
+            }
+            world.proxies.have_acknowledged.clear();
+            world.wait_until("commits through all proxies", World::have_all_proxies_acknowledged);
+        });
+        self.hosts[1..].iter_mut().for_each(|host| host.refused = true);
+        self.proxy_dies(0);
+        self.proxies.have_acknowledged.clear();
+        assert!(
+            !self.until(self.now + ALONE_US, |world| !world.proxies.have_acknowledged.is_empty()),
+            "violated ProxyNeverGoesBack: a proxy that has served three voters commits with one of them"
+        );
+        self.count("proxies refused former voters");
+        // A proxy takes the administrator's word only while it reaches the node.
+        self.mend();
+        for _ in 0..ALONE_US / ACCEPT_EVERY_US {
+            self.accept_rollback_at_proxies();
+            self.until(self.now + ACCEPT_EVERY_US, |_| false);
+        }
+    }
+
+    fn have_all_proxies_acknowledged(&self) -> bool {
+        self.proxies.have_acknowledged.len() == self.options.proxies
+    }
+
+    fn run_history_that_gets_lost(&mut self) {
+        let lost_us = [3000, 50_000, 300_000, 1_000_000, 2_000_000][self.rng.index(5)];
+        self.until(self.now + lost_us, |_| false);
+        for to in (0..self.hosts.len()).filter(|_| self.options.loses_epochs).collect::<Vec<_>>() {
+            self.ask(
+                to,
+                Verb::Promote(Promote { node: format!("n{}", to + 1), ..Promote::default() }),
+            );
+            self.until(self.now + 300_000, |_| false);
+        }
+    }
+
+    fn roll_all_back_after(&mut self, lost_history: fn(&mut World)) {
         let nodes = self.hosts.len();
         if self.ledger.tags.is_empty() || (0..nodes).any(|node| self.ledger.current(node).is_none())
         {
@@ -31,15 +82,7 @@ impl World {
             self.count("snapshot of a sole voter beside a witness");
         }
         let known = (self.commands.clone(), self.raft_leaders.clone());
-        let lost_us = [3000, 50_000, 300_000, 1_000_000, 2_000_000][self.rng.index(5)];
-        self.until(self.now + lost_us, |_| false);
-        for to in (0..nodes).filter(|_| self.options.loses_epochs).collect::<Vec<_>>() {
-            self.ask(
-                to,
-                Verb::Promote(Promote { node: format!("n{}", to + 1), ..Promote::default() }),
-            );
-            self.until(self.now + 300_000, |_| false);
-        }
+        lost_history(self);
 
         for node in 0..nodes {
             let (power, down_us) = (self.rng.chance(300), self.rng.between(1000, 300_000));
@@ -72,6 +115,7 @@ impl World {
         self.judge_copies(tip);
         let lost = self.book.give_up_after(kept, tip, |tag| self.ledger.tags.contains_key(tag));
         self.book.close_judged();
+        self.claims.excuse_earlier_commits();
         World::add(&mut self.sometimes, "acknowledged commit given up", lost);
     }
 

@@ -33,7 +33,8 @@ impl World {
         }
     }
 
-    pub(super) fn put(&mut self, node: usize, input: Input) {
+    pub(super) fn put(&mut self, node: usize, mut input: Input) {
+        self.receive_commit(node, &mut input);
         if let Some(process) = &mut self.hosts[node].process {
             process.inbox.push_back(input);
             let after = self.rng.delay(5, 600);

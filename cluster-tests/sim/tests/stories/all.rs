@@ -27,10 +27,12 @@ mod full_disks;
 mod local;
 mod losses;
 mod members;
+mod memory;
 mod packs;
 mod quarantine;
 mod repeats;
 mod restarts;
+mod status;
 mod tight_disks;
 
 use packmaster_core::mutants::Mutant;
@@ -61,6 +63,13 @@ pub fn story_for(mutant: Mutant) -> Option<Story> {
         M::RaftLogMadeAnew => losses::a_node_that_has_lost_its_raft_log_does_not_vote,
         M::RaftSendsEarly => losses::a_raft_entry_is_not_acknowledged_before_it_is_durable,
         M::NeededVoterLeaves => members::a_needed_voter_stays_until_the_absent_one_is_removed,
+        M::CutOffNodeJudges => {
+            status::a_node_that_is_cut_off_does_not_deny_the_commits_of_the_others
+        }
+        M::AnyPeersVotersElect => members::a_started_node_votes_if_one_peer_needs_it,
+        M::LearnersVotersCount => {
+            members::an_outdated_learner_does_not_end_the_wait_for_the_raft_log
+        }
         M::LeavesUnknown => members::the_last_voter_may_lose_its_power_when_the_other_one_has_left,
         // Two rules protect against that seal. The first of these mutants breaks one, the second both.
         M::PackIdentityNotChecked | M::LateSealBuilt => {
@@ -77,6 +86,11 @@ pub fn story_for(mutant: Mutant) -> Option<Story> {
             quarantine::a_quarantined_node_does_not_answer_its_master
         }
         M::AmnesiaForgotten => quarantine::a_quarantine_outlives_a_restart,
+        M::LeadGivenToAnyVoter => members::a_leaving_leader_hands_over_to_a_voter_that_has_the_log,
+        M::ResentWithoutEnd | M::SuspectsSentTogether => memory::a_commit_kills_only_a_few_masters,
+        M::ResentForNobody => memory::a_commit_kills_no_further_master_when_its_client_has_left,
+        M::OnlyOwnMemoryCounts => memory::a_commit_must_fit_the_smallest_voter,
+        M::RoomNotAwaited => memory::long_commits_take_turns_and_a_short_one_passes_them,
         M::AgainIsTold => repeats::a_question_about_a_commit_waits_for_all_voters,
         M::SentForEachAnswer => repeats::a_lost_commit_is_sent_again_only_once,
         M::HeardTwice => repeats::a_refused_request_for_a_pack_stays_refused,

@@ -1,4 +1,4 @@
-//! An administrator removes voters.
+//! An administrator adds and removes voters.
 
 use packmaster_sim::scenario::{Setup, millis, seconds};
 
@@ -37,5 +37,83 @@ scenario!(
         cluster.force_removal(second, last);
         cluster.wait_for_exit(second);
         cluster.power_off_for(last, millis(1500));
+    }
+);
+
+scenario!(
+    /// The two running nodes are a majority of the old voters. But the one with the longer log counts by the new ones.
+    #[seeds(4, may_miss = 0)]
+    fn a_started_node_votes_if_one_peer_needs_it(setup: &mut Setup) {
+        let cluster = setup.changing_members().start_voters(3);
+        cluster.commit(6);
+        let fourth = cluster.add_learner();
+        let [leader, behind, started] = cluster.leader_and_followers();
+        // The first command sets the role, and the second one changes Raft's voters.
+        let change = cluster.raft_index() + 2;
+        cluster.lose_raft_messages(move |to, raft| {
+            to == behind || (to == started && raft.commit >= change)
+        });
+        cluster.make_voter(fourth, leader);
+        cluster.pass(seconds(1));
+        cluster.kill(fourth);
+        cluster.kill(started);
+        cluster.wait_until("the leader steps down", |cluster| cluster.leader().is_none());
+        cluster.stop_losing_raft_messages();
+        cluster.bring_back(started);
+        let has_leader = cluster.happens_within(seconds(15), |cluster| cluster.leader().is_some());
+        cluster.require(
+            has_leader,
+            "violated MajorityElects: three of four voters run, and elect no Raft leader",
+        );
+    }
+);
+
+scenario!(
+    /// The voters that the learner knows would need the started node. The present ones do not.
+    #[seeds(4, may_miss = 0)]
+    fn an_outdated_learner_does_not_end_the_wait_for_the_raft_log(setup: &mut Setup) {
+        let cluster = setup.changing_members().start_voters(4);
+        cluster.commit(6);
+        let learner = cluster.add_learner();
+        let [leader, removed, started] = cluster.leader_and_followers();
+        cluster.lose_raft_messages(move |to, _| to == learner);
+        cluster.force_removal(removed, leader);
+        cluster.wait_for_exit(removed);
+        cluster.kill(started);
+        cluster.set("pack.rate", "1MiB");
+        cluster.lose_raft_messages(move |to, _| to == learner || to == started);
+        cluster.bring_back(started);
+        let votes =
+            cluster.happens_within(seconds(3), |cluster| cluster.ledger().says(started).votes);
+        cluster.require(
+            !votes,
+            "violated ProvedFirst: a node votes without the log, although there is a leader",
+        );
+        cluster.stop_losing_raft_messages();
+    }
+);
+
+scenario!(
+    /// Raft takes no proposal while its leader waits for a successor.
+    #[seeds(4, may_miss = 0)]
+    fn a_leaving_leader_hands_over_to_a_voter_that_has_the_log(setup: &mut Setup) {
+        let cluster = setup.changing_members().start_voters(5);
+        cluster.commit(6);
+        cluster.wait_for_equal_files();
+        let [leader] = cluster.leader_and_followers();
+        let others = cluster.nodes_except(&[leader]);
+        let behind = others[0];
+        if cluster.master() != others[1] {
+            cluster.promote(others[1]);
+        }
+        cluster.pass(seconds(2));
+        cluster.lose_raft_messages(move |to, raft| to == behind && !raft.entries.is_empty());
+        cluster.force_removal(leader, leader);
+        let has_left = cluster.happens_within(seconds(20), |cluster| !cluster.is_running(leader));
+        cluster.require(
+            has_left,
+            "violated Liveness: the leader waits for a successor that lacks the log",
+        );
+        cluster.stop_losing_raft_messages();
     }
 );

@@ -1,7 +1,10 @@
 //! What an administrator does in a story.
 
 use packmaster_proto::admin::admin_request::Verb;
-use packmaster_proto::admin::{ConfigSet, Pack, PackVerb, Promote, RemoveMember, SetPause};
+use packmaster_proto::admin::{
+    ConfigSet, Pack, PackVerb, Promote, RemoveMember, SetMember, SetPause,
+};
+use packmaster_proto::control::MemberChange;
 
 use super::{PATIENCE, Scenario, as_us, millis};
 
@@ -51,6 +54,23 @@ impl Scenario {
     pub fn set(&mut self, name: &str, value: &str) {
         let setting = ConfigSet { name: name.into(), value: value.into() };
         self.request(self.reachable_node(), Verb::ConfigSet(setting));
+    }
+
+    /// Adds the spare host as a learner, and returns it.
+    pub fn add_learner(&mut self) -> usize {
+        let spare = self.world.options.nodes;
+        self.world.add_spare(spare, "learner");
+        self.pass(millis(1000));
+        spare
+    }
+
+    /// Asks that a learner becomes a voter, and does not wait.
+    pub fn make_voter(&mut self, node: usize, through: usize) {
+        let change = Some(MemberChange { role: Some("voter".into()), ..MemberChange::default() });
+        self.world.ask(
+            through,
+            Verb::SetMember(SetMember { node: name_of(node), change, ..SetMember::default() }),
+        );
     }
 
     /// Asks for the removal of a member, and does not wait.

@@ -60,11 +60,51 @@ impl Scenario {
 
     /// A further client connects to the node, and begins to change this counter.
     pub fn begin_commit_of_new_client(&mut self, node: usize, counter: usize) {
+        let client = self.add_client(node);
+        self.wake(client).change_counter(counter);
+    }
+
+    /// A further client of this node or proxy. It connects when it gets a task.
+    pub fn add_client(&mut self, node: usize) -> usize {
         let index = self.world.clients.len();
         let mut client = Client::new(ADDED_CLIENT_IDS + index as u64);
         client.probing = Some(node);
         self.world.clients.push(client);
-        self.wake(index).change_counter(counter);
+        index
+    }
+
+    /// Each client changes a counter of its own, with so much padding. They send their data at the same time.
+    pub fn commit_together(&mut self, clients_and_paddings: &[(usize, usize)]) {
+        for (counter, &(client, padding_bytes)) in clients_and_paddings.iter().enumerate() {
+            self.begin_large_commit(client, counter, padding_bytes);
+            self.wait_until("the client may send its data", |cluster| {
+                cluster.client(client).is_about_to_send_data()
+            });
+            // This cancels its next turn.
+            self.world.clients[client].turn += 1;
+        }
+        clients_and_paddings.iter().for_each(|(client, _)| self.world.client_turn(*client));
+    }
+
+    /// The client closes its connection, even inside a commit, and stays away.
+    pub fn hang_up(&mut self, client: usize) {
+        self.world.hang_up(client);
+        self.world.clients[client].quiet = true;
+        self.world.clients[client].large = 0;
+    }
+
+    /// From here on, a commit of this length kills each master that gets it from another process.
+    pub fn let_commits_kill_masters(&mut self, bytes_min: usize) {
+        self.world.memory.deadly_bytes = Some(bytes_min);
+    }
+
+    pub fn killed_masters(&self) -> usize {
+        self.world.memory.killed_masters
+    }
+
+    /// How many commits of at least this length masters have got from other processes.
+    pub fn commits_received(&self, bytes_min: usize) -> usize {
+        self.world.memory.arrivals.iter().filter(|bytes| **bytes >= bytes_min).count()
     }
 
     /// While appends are held back, the client's commit gets as far as the master's disk.

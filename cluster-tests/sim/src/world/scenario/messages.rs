@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use packmaster_core::delays::COMMIT_NOTICE_DELAY_US;
-use packmaster_proto::control::PeerMessage;
 use packmaster_proto::control::command::Kind as Command;
 use packmaster_proto::control::peer_message::Kind;
+use packmaster_proto::control::{PeerMessage, RaftMessage};
 use packmaster_proto::replication::client_request::Ask;
 
 use super::{INDEFINITELY, Scenario, as_us};
@@ -46,6 +46,15 @@ impl Scenario {
     /// Like [`Scenario::hold`], for some receivers.
     pub fn hold_to(&mut self, receivers: Receivers, kind: MessageKind) {
         self.hooks().messages.holds = Some((receivers, kind));
+    }
+
+    /// From here on, loses the Raft messages for which `is_lost` holds. Its first argument is the receiver.
+    pub fn lose_raft_messages(&mut self, is_lost: impl Fn(usize, &RaftMessage) -> bool + 'static) {
+        self.hooks().messages.loses_raft = Some(Box::new(is_lost));
+    }
+
+    pub fn stop_losing_raft_messages(&mut self) {
+        self.hooks().messages.loses_raft = None;
     }
 
     pub fn has_held_message(&self) -> bool {
@@ -177,12 +186,15 @@ impl MessageKind {
     }
 }
 
+type RaftFilter = Box<dyn Fn(usize, &RaftMessage) -> bool>;
+
 /// Sees every message between nodes when it is sent.
 #[derive(Default)]
 pub(in crate::world) struct Interceptor {
     holds: Option<(Receivers, MessageKind)>,
     /// Oldest first.
     held: Vec<MessageInFlight>,
+    loses_raft: Option<RaftFilter>,
     copies_of: Option<MessageKind>,
     copies: Vec<MessageCopy>,
 }
@@ -190,6 +202,11 @@ pub(in crate::world) struct Interceptor {
 impl Interceptor {
     /// Returns the message unless it is held back.
     pub(in crate::world) fn pass(&mut self, flight: MessageInFlight) -> Option<MessageInFlight> {
+        if let Some(Kind::Raft(raft)) = &flight.message.kind
+            && self.loses_raft.as_ref().is_some_and(|is_lost| is_lost(flight.to, raft))
+        {
+            return None;
+        }
         if self.copies_of.is_some_and(|kind| kind.matches(&flight.message)) {
             let message = flight.message.clone();
             self.copies.push(MessageCopy(MessageInFlight { message, fragile: false, ..flight }));

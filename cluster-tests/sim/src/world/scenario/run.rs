@@ -124,6 +124,18 @@ impl Setup {
         self
     }
 
+    /// Adds a proxy. Clients reach it as the host after the last node.
+    pub fn with_proxy(&mut self) -> &mut Setup {
+        self.options.proxies = 1;
+        self
+    }
+
+    /// The memory of each node, and then of the proxy, allows commits of this length.
+    pub fn with_memory_for_commits_of(&mut self, bytes: &[u64]) -> &mut Setup {
+        self.options.commit_bytes_by_host = bytes.to_vec();
+        self
+    }
+
     /// Raft logs are rewritten after this many entries.
     pub fn compacting_every(&mut self, entries: u64) -> &mut Setup {
         self.options.compact_every = Some(entries);
@@ -159,6 +171,7 @@ impl Setup {
         for node in 0..world.hosts.len() {
             world.at(1000 * node as u64, Event::Start { node, down: 0 });
         }
+        world.begin_proxies();
         world.clients.iter_mut().for_each(|client| client.quiet = true);
         self.cluster.insert(Scenario {
             world,
