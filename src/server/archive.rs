@@ -3,7 +3,7 @@
 //! From the bottom up:
 //!
 //! * `store`, `directory`, `s3`, `s3_settings`, `credentials`: where the objects are
-//! * `names`, `object`, `encoding`, `version_1`: what they are called and what they contain
+//! * `names`, `object`, `place`, `encoding`, `version_1`: what they are called and what they contain
 //! * `fetch`, `folder`, `survey`: which files they form, and what is missing
 //! * `choice`, `reader`: restores; `inspect`: what can be restored
 //! * `relation`, `upload`, `writer`: whether a replica continues the archive, and its upload
@@ -23,6 +23,7 @@ mod health;
 mod inspect;
 mod names;
 mod object;
+mod place;
 mod prune;
 mod reader;
 mod relation;
@@ -48,6 +49,7 @@ pub use health::{ArchiveHealthTracker, InspectedListing};
 pub use inspect::{RestorableInventory, RestorableRange, gap, inspect_archive, newest_settings};
 pub use names::FolderName;
 pub use object::{PieceSummary, TransactionRef};
+pub use place::{FormerRetention, WriterPlace};
 pub use prune::prune;
 pub use reader::{Reader, RestoreError, RestorePoint, restore};
 pub use store::{Store, local_path, open};

@@ -89,8 +89,11 @@ fn inventory_as_text(inventory: &RestorableInventory, place: &str, reads_all: bo
         if before.is_none_or(|before| before.timeline != range.timeline) {
             let cluster = range.cluster.as_ref().map(|name| format!(" of the cluster {name}"));
             let cluster = cluster.unwrap_or_default();
-            let role =
-                if Some(range.timeline) == newest { "the newest" } else { "ended by a rollback" };
+            let role = if Some(range.timeline) == newest {
+                "the newest"
+            } else {
+                "ended by a rollback or a takeover"
+            };
             lines.push(format!("Timeline {}{cluster}, {role}", range.timeline));
         }
         if let Some((last, first)) = before.and_then(|before| gap(before, range)) {
@@ -115,6 +118,7 @@ fn inventory_as_text(inventory: &RestorableInventory, place: &str, reads_all: bo
         {
             lines.push(format!("    the database had no newer commit as of {time}"));
         }
+        lines.extend(range.writer.iter().map(|writer| format!("    last written by {writer}")));
         lines.push(format!("    {}", printable(&describe_encryption(&range.recipients))));
         match &range.why_incomplete {
             Some(fault) => lines.push(format!("    NOT WHOLE: {fault}")),
@@ -171,7 +175,7 @@ fn inventory_as_json(inventory: &RestorableInventory, reads_all: bool) -> serde_
             "current_at": range.up_to_date_at_us.map(words::format_time),
             "bytes": range.newest_state.as_ref().map_or(0, |whole| whole.file_bytes),
             "whole": range.why_incomplete.is_none(), "fault": range.why_incomplete,
-            "needs_identity": range.needs_secret_key,
+            "needs_identity": range.needs_secret_key, "writer": range.writer,
         })
     };
     let gaps = inventory.ranges.windows(2).filter_map(|pair| gap(&pair[0], &pair[1]));

@@ -44,10 +44,10 @@ pub(crate) fn restore_archive_to_file(
     }
     // Nobody keeps this file up to date.
     let _ = std::fs::remove_file(directory.join(note_name(name)));
-    if let Some(remark) = lock(&reader).stale_state_warning() {
+    let reader = lock(&reader);
+    for remark in reader.writer_remark().into_iter().chain(reader.stale_state_warning()) {
         errln!("packmaster {command}: {remark}");
     }
-    let reader = lock(&reader);
     Ok((reader.chosen_folder_name(), reader.chosen_folder_summary()))
 }
 

@@ -14,6 +14,7 @@ use super::encoding::short_key_names;
 use super::folder::{Folder, FolderRecipients};
 use super::inspect::{RestorableInventory, gap, inspect_listing};
 use super::names::FolderName;
+use super::place::FormerRetention;
 use super::store::Store;
 use super::survey::ArchiveListing;
 use super::words::point;
@@ -72,6 +73,10 @@ impl InspectedListing {
         firsts.map(|first| first.time_us).filter(|time_us| *time_us > 0).min()
     }
 
+    pub fn former_retention(&self) -> Option<FormerRetention> {
+        self.listing.folders.last()?.last_known_piece().1.former_retention
+    }
+
     /// Folder and name of the oldest piece, which a store's lifecycle rules would remove first.
     pub fn oldest_piece_location(&self) -> Option<(String, String)> {
         let folder = self.listing.folders.first()?;
@@ -114,8 +119,11 @@ impl ArchiveHealthTracker {
     /// The folder and end that the next update should find in the archive; None if nothing was written yet.
     pub fn expected_archive_end(&self) -> Option<ExpectedArchiveEnd> {
         let report = self.lock_report();
-        let expected =
-            ExpectedArchiveEnd { folder: FolderName::parse(&report.folder), end: report.end };
+        let expected = ExpectedArchiveEnd {
+            folder: FolderName::parse(&report.folder),
+            end: report.end,
+            current_us: report.current_wall_us,
+        };
         (expected.folder.is_some() || report.current_wall_us > 0).then_some(expected)
     }
 
@@ -133,12 +141,17 @@ impl ArchiveHealthTracker {
         report.seq = seq;
         report.current_wall_us = wall_us;
         report.missing.clear();
+        report.diverged_folder.clear();
         !std::mem::take(&mut report.error).is_empty()
     }
 
     /// Records that an update has failed. Returns whether the previous update had succeeded.
     pub fn record_failed_update(&self, why: &str) -> bool {
         std::mem::replace(&mut self.lock_report().error, shortened(why)).is_empty()
+    }
+
+    pub(crate) fn record_divergence(&self, folder: &FolderName) {
+        self.lock_report().diverged_folder = folder.to_string();
     }
 
     fn start_over_command(&self) -> String {

@@ -11,6 +11,7 @@ use super::choice::{VerifiedState, restorable_state};
 use super::folder::{Folder, FolderRecipients};
 use super::names::{NEXT, Piece};
 use super::object::{TransactionRef, get_piece, split_off_store_error};
+use super::place::WriterPlace;
 use super::store::Store;
 use super::survey::{ArchiveListing, NOT_AN_ARCHIVE};
 use crate::disk::HashBehind;
@@ -32,6 +33,8 @@ pub struct RestorableRange {
     /// The folder is encrypted, and no identity was given.
     pub needs_secret_key: bool,
     pub recipients: FolderRecipients,
+    /// Who has written the newest state.
+    pub writer: Option<WriterPlace>,
 }
 
 pub struct RestorableInventory {
@@ -108,6 +111,7 @@ pub(super) fn inspect_listing(
             why_incomplete: folder.why_incomplete(),
             needs_secret_key: !folder.can_decrypt(known),
             recipients: folder.read_recipients()?,
+            writer: known.writer.as_deref().cloned(),
         });
     }
     Ok(RestorableInventory { ranges, faults, remarks })

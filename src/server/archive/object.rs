@@ -12,6 +12,7 @@ use sha1::{Digest, Sha1};
 
 use super::encoding::{self, PLAIN_ENCODING};
 use super::names::{FolderName, Piece};
+use super::place::{FormerRetention, WriterPlace};
 use super::store::Store;
 
 const MAGIC_LINE: &[u8] = b"packmaster archive 2\n";
@@ -70,6 +71,11 @@ pub struct PieceSummary {
     /// The cluster's changed settings, if a node has written the piece.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub settings: BTreeMap<String, String>,
+    /// None before 0.7.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub writer: Option<Box<WriterPlace>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub former_retention: Option<FormerRetention>,
 }
 
 /// A transaction as users identify it: by seq and time.

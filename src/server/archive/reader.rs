@@ -168,6 +168,12 @@ impl Reader {
         Some(&self.listing.as_ref()?.folders[self.offered_folders.first()?.0])
     }
 
+    /// Says who has written the newest states of the chosen folder.
+    pub fn writer_remark(&self) -> Option<String> {
+        let writer = self.chosen_folder()?.last_known_piece().1.writer.as_ref()?;
+        Some(format!("the newest states in this part of the archive were written by {writer}"))
+    }
+
     /// A remark for the user about the state that was offered, if there is something to point out.
     pub fn stale_state_warning(&self) -> Option<String> {
         let listing = self.listing.as_ref()?;

@@ -37,6 +37,8 @@ pub struct FileToArchive<'a> {
     pub last_archived_object: Option<&'a str>,
     /// The folder's pieces up to this offset have been compared with the file.
     pub compared_to_offset: u64,
+    /// A copy of the database may have written the folder, so the same origin proves nothing.
+    pub has_rival: bool,
 }
 
 pub fn read_base_identity(file: &Arc<dyn DiskFile>) -> Result<BaseIdentity> {
@@ -78,7 +80,7 @@ impl FileToArchive<'_> {
         // The replica once had the folder's whole file, and has since only followed packs.
         let has_had = self.last_archived_object == Some(&format!("{}/{last_piece}", folder.name));
         let origin = self.replica.origin.map(|origin| origin.to_string());
-        let is_same_cluster = origin.is_some() && origin == summary.origin;
+        let is_same_cluster = origin.is_some() && origin == summary.origin && !self.has_rival;
         let Some(((seal, meta, _), last)) = seal_of(&self.replica.file)?.zip(summary.chain_tip())
         else {
             return Ok(if has_had { Follows } else { Unproved });

@@ -3,6 +3,8 @@
 //! Writers need no lock. Pieces are named by their content, so two writers of one history at worst store some bytes
 //! twice. A writer removes nothing, and only a folder's head is replaced.
 
+mod folders;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
@@ -14,13 +16,13 @@ use packmaster_core::storage::DiskFile;
 use packmaster_core::types::{Epoch, Now};
 
 use super::folder::{Folder, FolderRecipients};
-use super::names::{BaseIdentity, FolderName, HEAD_OBJECT, NEXT, Piece};
-use super::object::{self, FolderHead, NextFolder, PieceSummary};
+use super::names::{BaseIdentity, FolderName, Piece};
+use super::object::{self, PieceSummary};
+use super::place::WriterPlace;
 use super::relation::FileToFolderRelation::{Continues, Follows, GivenUp, Older, Unproved};
 use super::relation::{self, FileToArchive, FileToFolderRelation, file_contains_piece};
 use super::store::Store;
 use super::survey::ArchiveListing;
-use super::upload::{self, Upload};
 use super::words;
 
 type Result<T, E = SourceError> = std::result::Result<T, E>;
@@ -94,9 +96,15 @@ pub struct ExpectedArchiveEnd {
     /// The folder that was written last; None if that writer has not recorded it.
     pub(super) folder: Option<FolderName>,
     pub(super) end: u64,
+    /// When that was the newest state of the database; 0 if that is not known.
+    pub(super) current_us: u64,
 }
 
 impl ExpectedArchiveEnd {
+    fn is_passed_by(&self, newest: &Folder) -> bool {
+        (self.folder.as_ref(), self.end) < (Some(&newest.name), newest.end())
+    }
+
     /// Why `listing` is not the expected archive. The loss of only some objects of the newest folder does not count.
     fn why_not_reached(&self, listing: &ArchiveListing) -> Option<String> {
         let Some(newest) = listing.folders.last() else {
@@ -124,6 +132,11 @@ pub struct Writer {
     /// The end that the archive must already reach, or else the writer refuses to write. If None, the writer fills an
     /// empty or older archive again.
     pub expected_end: Option<ExpectedArchiveEnd>,
+    pub place: Option<WriterPlace>,
+    /// The newest folder, from an update that has found another history there until an update succeeds.
+    pub diverged_folder: Option<FolderName>,
+    /// An administrator lets a new timeline follow this one.
+    pub taken_back_timeline: Option<u32>,
     /// The newest time in the archive when it was first listed.
     archive_end_at_start_us: Option<u64>,
     /// For `prune`: the clock, and the zero of its monotonic time.
@@ -166,6 +179,9 @@ impl Writer {
             cluster_settings: None,
             may_take_over_archive: false,
             expected_end: None,
+            place: None,
+            diverged_folder: None,
+            taken_back_timeline: None,
             archive_end_at_start_us: None,
             prune_clock: None,
             cached_listing: None,
@@ -321,6 +337,7 @@ impl Writer {
             base: &base,
             last_archived_object: archived.as_deref(),
             compared_to_offset: 0,
+            has_rival: listing.folders.last().is_some_and(|newest| self.may_be_of_rival(newest)),
         };
         let Some(newest) = listing.folders.last() else {
             return self.start_archive(listing, &file, update);
@@ -332,10 +349,16 @@ impl Writer {
         let is_other_cluster = origins.as_ref().is_some_and(|(ours, theirs)| ours != theirs);
         let epochs = update.rollback_epoch.zip(summary.chain_tip());
         let is_rolled_back = origins.is_some_and(|(ours, theirs)| ours == theirs)
-            && epochs.is_some_and(|(new, last)| new.0 > last.epoch);
+            && epochs.is_some_and(|(new, last)| new.0 > last.epoch)
+            && self.diverged_folder.is_none();
         let fork = if newest.is_forked() { newest.why_incomplete() } else { None };
         let split = listing.tie().or(fork);
-        let relation = file.relation_to_folder(newest)?;
+        // Until the rival commits in its new timeline, the file that it has displaced looks like a continuation.
+        let written_to =
+            self.expected_end.as_ref().and_then(|end| Some(end.folder.as_ref()?.timeline));
+        let is_displaced =
+            file.has_rival && written_to.is_some_and(|timeline| timeline < newest.name.timeline);
+        let relation = if is_displaced { GivenUp } else { file.relation_to_folder(newest)? };
         let FolderName { timeline, number, .. } = newest.name;
         let database = newest.name.database_id.clone().unwrap_or_else(|| file.database_id());
         let successor = FolderName::new(timeline, number + 1, base.clone(), database);
@@ -358,17 +381,35 @@ impl Writer {
             self.cached_listing = Some(listing);
             return Ok(WriteOutcome::Undecided);
         }
-        if !is_rolled_back && !self.may_take_over_archive {
+        if !is_rolled_back
+            && !self.may_take_over_archive
+            && self.taken_back_timeline != Some(timeline)
+        {
             let why = split.unwrap_or_else(|| why_not(newest, relation, is_other_cluster));
             if !self.may_be_same_database(&listing, &file, update)? {
                 return Err(other_database_error(summary));
             }
             if !update.allows_new_timeline {
-                return Err(WriteError::NeedsRebase(why));
+                let is_node = self.place.as_ref().is_some_and(|place| place.node.is_some());
+                let was_ours = is_node && (!is_other_cluster || self.expected_end.is_some());
+                self.diverged_folder = was_ours.then(|| newest.name.clone());
+                let why = if was_ours { "it ends with another history".to_owned() } else { why };
+                let writer =
+                    summary.writer.as_ref().map(|writer| format!(" (written by {writer})"));
+                return Err(WriteError::NeedsRebase(why + &writer.unwrap_or_default()));
             }
         }
         let name = FolderName::new(timeline + 1, number + 1, base.clone(), file.database_id());
         self.start_timeline(listing, name, update)
+    }
+
+    /// Whether a copy of this database may have written the end of the archive.
+    fn may_be_of_rival(&self, newest: &Folder) -> bool {
+        let places = self.place.as_ref().zip(newest.last_known_piece().1.writer.as_ref());
+        let is_news =
+            self.expected_end.as_ref().is_some_and(|expected| expected.is_passed_by(newest));
+        self.diverged_folder.is_some()
+            || is_news && places.is_some_and(|(own, last)| own.is_same_node_elsewhere(last))
     }
 
     fn start_timeline(
@@ -378,9 +419,13 @@ impl Writer {
         update: &ArchiveUpdateRequest,
     ) -> Result<WriteOutcome, WriteError> {
         let timeline = name.timeline;
+        let cause = if self.diverged_folder.is_some() {
+            "it was taken back"
+        } else {
+            "the source was rolled back"
+        };
         let written = self.write_new_folder(listing, name, update)?;
-        self.pending_messages
-            .push(format!("the source was rolled back: timeline {timeline} begins"));
+        self.pending_messages.push(format!("{cause}: timeline {timeline} begins"));
         Ok(written)
     }
 
@@ -467,173 +512,6 @@ impl Writer {
             }
         }
         Ok(false)
-    }
-
-    /// Continues the newest folder. If it has lost objects, everything after the first of them is written again.
-    fn append_to_newest_folder(
-        &mut self,
-        mut listing: ArchiveListing,
-        update: &ArchiveUpdateRequest,
-        idle_us: u64,
-    ) -> Result<WriteOutcome, WriteError> {
-        self.may_prune = true;
-        let folder = listing.folders.last_mut().expect("the file continues this folder");
-        let fault = folder.why_incomplete();
-        let summary =
-            self.initial_upload_summary(folder.summary(), folder.last_known_piece().1, update);
-        let last = folder.file_pieces().last().copied();
-        let plan =
-            upload::plan(&update.replica, last, summary.clone(), self.piece_bytes, u64::MAX)?;
-        let recorded_us = folder.summary().current_us.unwrap_or(0);
-        let current_us = summary.current_us.unwrap_or(0);
-        let is_head_outdated = current_us > recorded_us.saturating_add(idle_us)
-            // The recorded time comes from a writer with a fast clock.
-            || current_us > 0 && recorded_us > current_us + START_GRACE_US
-            || summary.settings != folder.summary().settings;
-        let mut added = 0;
-        let is_head_behind = folder.head_piece().is_some_and(|head| head.to < folder.end());
-        if !plan.pieces.is_empty() || fault.is_some() || is_head_behind || is_head_outdated {
-            // From the second object on, a folder without a head counts as damaged.
-            let is_single = folder.head().is_none() && fault.is_none() && !plan.pieces.is_empty();
-            if is_single && let Some(last) = last {
-                self.put_head(folder, &last, folder.summary())?;
-            }
-            added = self.upload_pieces(folder, update, &plan.pieces)?;
-            let newest = plan.pieces.last().cloned().or(last.map(|last| (last, summary)));
-            let (last, summary) = newest.expect("a file is not empty");
-            let head = self.put_head(folder, &last, &summary)?;
-            let pieces: Vec<_> = plan.pieces.iter().map(|(piece, _)| *piece).collect();
-            folder.extend(&pieces, summary, Some(head));
-        }
-        self.pending_messages
-            .extend(fault.map(|fault| format!("{fault}; it was written again from the replica")));
-        self.finish_update(listing, update, None)?;
-        Ok(WriteOutcome::Added(added))
-    }
-
-    fn write_new_folder(
-        &mut self,
-        mut listing: ArchiveListing,
-        name: FolderName,
-        update: &ArchiveUpdateRequest,
-    ) -> Result<WriteOutcome, WriteError> {
-        let before = listing.folders.last();
-        // An empty place proves nothing: another database's archive may be mounted there later.
-        self.may_prune = before.is_some();
-        let is_rollback = before.is_some_and(|before| before.name.timeline != name.timeline);
-        let earlier = before.map(|before| before.last_known_piece().1.clone()).unwrap_or_default();
-        let inherited = if is_rollback { PieceSummary::default() } else { earlier.clone() };
-        let summary = self.initial_upload_summary(&PieceSummary::default(), &inherited, update);
-        let last_us = earlier.last_transaction().map_or(0, |last| last.time_us);
-        let plan = upload::plan(&update.replica, None, summary, self.piece_bytes, last_us)?;
-        let mut folder = listing.take_unfinished_or_new(&self.store, name);
-        // An interrupted upload may have used other keys.
-        if self.store.encryption_keys().has_recipients() {
-            let names = &self.store.encryption_keys().recipient_names;
-            folder.pieces.retain(|piece| {
-                object::read_piece_summary(&*self.store, &folder.name, piece)
-                    .is_ok_and(|summary| summary.recipients == *names)
-            });
-        }
-        let added = self.upload_pieces(&folder, update, &plan.pieces)?;
-        let (last, summary) = plan.pieces.last().cloned().expect("a file is not empty");
-        // Another writer may have begun the same folder meanwhile.
-        let mut objects = 0;
-        self.store.list(Some(folder.name.as_str()), &mut |_, _| objects += 1)?;
-        let head = (objects > 1).then(|| self.put_head(&folder, &last, &summary)).transpose()?;
-        let since_us =
-            if is_rollback { plan.first_newer_time_us.or(summary.current_us) } else { None };
-        if !is_rollback
-            && let Some((from, to)) = earlier.last_transaction().zip(summary.first_tx)
-            && to.seq > from.seq + 1
-        {
-            let from = words::point(from);
-            let to = words::point(to);
-            let gap =
-                format!("it lacks the states between {from} and {to}, which a pack has removed");
-            self.pending_messages.push(gap);
-        }
-        let pieces: Vec<_> = plan.pieces.iter().map(|(piece, _)| *piece).collect();
-        folder.extend(&pieces, summary, head);
-        listing.folders.push(folder);
-        let is_doubtful = listing.broken_link_error.take().is_some();
-        if let [.., before, _] = &mut listing.folders[..] {
-            before.lists_next &= !is_doubtful;
-        }
-        self.finish_update(listing, update, since_us)?;
-        // The next update looks for a rival folder.
-        self.cached_listing = None;
-        Ok(WriteOutcome::Added(added))
-    }
-
-    fn upload_pieces(
-        &self,
-        folder: &Folder,
-        update: &ArchiveUpdateRequest,
-        pieces: &[(Piece, PieceSummary)],
-    ) -> Result<u64, ReplicaError> {
-        // After a failure, upload one piece at a time: on a very slow link, parallel uploads would all time out.
-        let parallel_uploads = if self.has_last_update_failed { 1 } else { self.parallel_uploads };
-        let Folder { name: folder, pieces: existing_pieces, .. } = folder;
-        let upload = Upload { store: &*self.store, folder, existing_pieces, parallel_uploads };
-        upload.run(&update.replica, pieces)
-    }
-
-    /// The summary from which an upload starts. The file position comes from `position`. The origin and the cluster
-    /// name come from `update`, or else from `known`.
-    fn initial_upload_summary(
-        &self,
-        position: &PieceSummary,
-        known: &PieceSummary,
-        update: &ArchiveUpdateRequest,
-    ) -> PieceSummary {
-        PieceSummary {
-            origin: update.replica.origin.map(|origin| origin.to_string()).or(known.origin.clone()),
-            cluster: update.cluster.clone().or(known.cluster.clone()),
-            current_us: Some(update.up_to_date_at.map_or(0, |current| current.wall_us)),
-            encrypted: self.store.encryption_keys().has_recipients(),
-            recipients: self.store.encryption_keys().recipient_names.clone(),
-            settings: self.cluster_settings.clone().unwrap_or_else(|| known.settings.clone()),
-            ..position.clone()
-        }
-    }
-
-    /// Writes the folder's head, unless another writer's head already reaches further.
-    fn put_head(&self, folder: &Folder, last: &Piece, state: &PieceSummary) -> Result<FolderHead> {
-        let head = FolderHead { last_piece_name: last.to_string(), summary: state.clone() };
-        let there = folder.read_head()?.ok().and_then(|head| Piece::parse(&head.last_piece_name));
-        if there.is_none_or(|there| there.to <= last.to) {
-            let object = object::encode_without_payload(&folder.name, HEAD_OBJECT, &head);
-            object::write_and_read_back(&*self.store, &folder.name, HEAD_OBJECT, object)?;
-        }
-        Ok(head)
-    }
-
-    /// Records the end of an update, and links the previous folder to the newest, so that a loss of the newest is
-    /// noticed.
-    fn finish_update(
-        &mut self,
-        mut listing: ArchiveListing,
-        update: &ArchiveUpdateRequest,
-        timeline_began_us: Option<u64>,
-    ) -> Result<()> {
-        if let [.., before, newest] = &mut listing.folders[..]
-            && !before.lists_next
-        {
-            let next = NextFolder { folder: newest.name.to_string(), timeline_began_us };
-            let object = object::encode_without_payload(&before.name, NEXT, &next);
-            object::write_and_read_back(&*self.store, &before.name, NEXT, object)?;
-            before.lists_next = true;
-        }
-        let newest = listing.folders.last().expect("a folder was written");
-        let piece = *newest.file_pieces().last().expect("a file is not empty");
-        let folder = newest.name.clone();
-        self.last_archived_piece =
-            Some(ArchivedPiece { replica_copy_number: update.replica.copy, folder, piece });
-        self.is_last_file_compared = true;
-        self.may_prune = true;
-        self.cached_listing = Some(listing);
-        Ok(())
     }
 }
 

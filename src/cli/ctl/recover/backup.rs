@@ -23,6 +23,7 @@ use std::time::Duration;
 use indicatif::HumanBytes;
 use lineage::LineageChecker;
 use name::BackupFreshness;
+use packmaster_core::admin::problems::DIRECTORY_COPIED_CODE;
 use packmaster_core::admin::render::shell::quoted;
 use packmaster_core::admin::rfc3339;
 use packmaster_core::replica::{
@@ -198,9 +199,26 @@ fn back_up_to_directory(
     // Only files that were complete before this backup began are its predecessors. So two backups that run at the same
     // time never remove each other.
     let before = rotation::list_file_names(dir)?;
+    let problems = client.status().map(|status| status.problems);
+    let copy = problems.iter().flatten().find(|problem| problem.code == DIRECTORY_COPIED_CODE);
     let mut cleared = Vec::new();
     let (part, copied) = transfer.copy_to_new_writer(|plan: &TransferPlan| {
         let origin = plan.provenance.origin;
+        if let Some(copy) = &copy {
+            if before.iter().any(|name| name::classify_backup_name(name, origin).is_some()) {
+                let dir = dir.display();
+                return Err(refused(format!(
+                    "{} {dir} has backups of that original: name another directory",
+                    copy.text
+                )));
+            }
+            // The original's rotation would take a backup with its cluster id for one of its own.
+            return PartialBackupFile::create_with_dated_name(
+                dir,
+                None,
+                BackupFreshness::from_plan(plan),
+            );
+        }
         if plan.provenance.confirmed {
             cleared.extend(rotation::remove_abandoned_parts(dir, &before, origin));
         }
@@ -212,6 +230,10 @@ fn back_up_to_directory(
     if !keep.has_any_keep_option() {
         return Ok(answer);
     }
+    if copy.is_some() {
+        answer.text += "\nnothing was removed, since this is a copy of another database: see `packmaster status`";
+        return Ok(answer);
+    }
     if BackupFreshness::from_plan(&copied.plan) != BackupFreshness::Current {
         answer.text += "\nnothing was removed: --keep applies only to backups of the present state";
         return Ok(answer);
@@ -221,7 +243,8 @@ fn back_up_to_directory(
         Err(Failure::Refused(_)) => Ok(BackupNoted::default()),
         reply => reply.and_then(|reply| BackupNoted::decode(reply.data).map_err(refused)),
     };
-    let noted = noted.map_err(|why| {
+    // Without a status, this node may be a copy.
+    let noted = problems.and(noted).map_err(|why| {
         refused(format!("{} is complete, but no older backup was removed: {why}", file.display()))
     })?;
     if let Some(why) = rotation::reason_to_skip_rotation(&noted, &copied.plan, keep) {

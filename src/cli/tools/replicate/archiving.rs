@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use indicatif::HumanBytes;
 use packmaster_core::replica::{Provenance, Replica, ReplicaError, ReplicaFile};
+use packmaster_server::archive::WriterPlace;
 use packmaster_server::disk::last::LastTransaction;
 use packmaster_server::errln;
 use packmaster_server::system::lock;
@@ -93,6 +94,8 @@ impl Archiver {
         let place = place.strip_prefix("archive:").unwrap_or(place);
         let mut writer = Writer::new(archive::open(place, true, keys)?);
         writer.must_verify_all_pieces = verify_all;
+        writer.place =
+            Some(WriterPlace::on_this_host(packmaster_server::system::parent(replica), None));
         let upload_queue = ArchiveQueue::with_leftover_files(replica)?;
         Ok(Archiver {
             archive_location: place.to_owned(),

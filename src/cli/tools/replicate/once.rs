@@ -109,7 +109,8 @@ fn restore_from_archive(
     let reader = open_archive_reader(args, place).map_err(ReplicaError::from)?;
     match archive::restore(&reader, replica, &mut |why| errln!("packmaster replicate: {why}")) {
         Ok(report) => {
-            if let Some(remark) = lock(&reader).stale_state_warning() {
+            let writer = lock(&reader).writer_remark();
+            for remark in writer.into_iter().chain(lock(&reader).stale_state_warning()) {
                 errln!("packmaster replicate: {remark}");
             }
             Ok((reader, report))

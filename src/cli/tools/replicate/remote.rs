@@ -120,17 +120,30 @@ pub struct RemoteSource {
     last_listing_provenance: Option<Provenance>,
 }
 
+fn greeting_error(address: &str, error: client::GreetingError) -> SourceError {
+    match error {
+        Unreachable(why) | Failed(why) | Starting(why) => {
+            SourceError::Lost(format!("{address}: {why}"))
+        }
+        TurnedAway(why) => SourceError::Refused(format!("{address}: {why}")),
+    }
+}
+
 impl RemoteSource {
     /// Connects to a node, by its peer address.
     pub fn connect_to_node(address: &str, credentials: &Credentials) -> Result<RemoteSource> {
-        let lost = |why: String| SourceError::Lost(format!("{address}: {why}"));
         let greeted = client::greet(address, Instant::now() + HELLO_TIMEOUT, credentials);
-        let (stream, received_hello) = greeted.map_err(|why| match why {
-            Unreachable(why) | Failed(why) | Starting(why) => lost(why),
-            TurnedAway(why) => SourceError::Refused(format!("{address}: {why}")),
-        })?;
+        let (stream, received_hello) = greeted.map_err(|why| greeting_error(address, why))?;
         let source = RemoteSource::from_transport(Transport::Node(stream), address);
         Ok(RemoteSource { received_hello, ..source })
+    }
+
+    /// Connects to a node as this client would. Without a certificate, that is through the node of this host.
+    pub fn connect_as(client: &client::Client, address: &str) -> Result<RemoteSource> {
+        let stream = client
+            .greet(address, Instant::now() + HELLO_TIMEOUT)
+            .map_err(|why| greeting_error(address, why))?;
+        Ok(RemoteSource::from_transport(Transport::Node(stream), address))
     }
 
     /// Opens a file on another host. `ssh` is the system's command with its options, and `packmaster` the command to

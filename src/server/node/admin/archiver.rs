@@ -3,6 +3,7 @@
 //! One thread asks the core for its orders and reports to it. The uploads and the `upkeep` each have their own thread,
 //! so that a store that hangs delays nothing else. Neither is joined when it ends: writers of one history need no lock.
 
+mod copies;
 mod mount;
 mod pruning;
 mod service_hint;
@@ -31,16 +32,19 @@ use prost::Message;
 use slog::{Logger, info, warn};
 use tokio::runtime::Handle;
 
+use self::copies::CopyGuard;
 use self::mount::MountCheck;
 use self::pruning::PruneState;
 use self::stored::ArchiveReportFile;
 use super::admin_gateway::AdminGateway;
 use super::files::{CommittedDataFiles, CoreClient, DataFile};
 use crate::archive::{
-    self, ArchiveEncryptionKeys, ArchiveHealthTracker, ArchiveUpdateRequest, Store, UpToDateAt,
-    WriteError, WriteOutcome, Writer,
+    self, ArchiveEncryptionKeys, ArchiveHealthTracker, ArchiveUpdateRequest, FolderName, Store,
+    UpToDateAt, WriteError, WriteOutcome, Writer, WriterPlace,
 };
+use crate::config::Config;
 use crate::disk::last::LastTransaction;
+use crate::enrolment::home::EnrolmentDirectory;
 use crate::node::datadir::believed_time::TrustedTimeStore;
 use crate::system::lock;
 
@@ -64,12 +68,30 @@ const WAIT_FOR_OLD_FILE_HOLDER: Duration = Duration::from_millis(ARCHIVE_FAILED_
 /// How long to look for a node with an older file. A busy node may be silent for a moment, and a gap is final.
 const OLD_FILE_SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// What the archiver needs of the configuration.
+#[derive(Clone)]
+pub(in crate::node) struct OwnNode {
+    directory: PathBuf,
+    place: WriterPlace,
+    copy_guard: CopyGuard,
+}
+
+impl OwnNode {
+    pub fn new(config: &Config) -> OwnNode {
+        OwnNode {
+            directory: config.data.clone(),
+            place: WriterPlace::on_this_host(&config.data, Some(&config.me().name)),
+            copy_guard: CopyGuard::new(EnrolmentDirectory::from_node_config(config)),
+        }
+    }
+}
+
 /// One term of this node as the archiver, with unchanged settings.
 struct ArchiverAssignment {
     orders: ArchiveOrders,
     settings: Settings,
     core: CoreClient,
-    data_directory: PathBuf,
+    node: OwnNode,
     log: Logger,
     health: ArchiveHealthTracker,
     /// The cluster's time in the last orders, and when they came.
@@ -91,14 +113,13 @@ struct ArchiverAssignment {
 /// Starts the archiver. Its threads end when the core no longer answers.
 pub(in crate::node) fn start(
     gateway: AdminGateway,
-    directory: &Path,
+    node: OwnNode,
     disk: Arc<dyn Disk>,
     log: Logger,
 ) {
     let core = CoreClient { gateway, runtime: Handle::current(), disk };
-    let directory = directory.to_owned();
     let failed = log.clone();
-    let follow = move || follow_orders_from_core(&core, &directory, &log);
+    let follow = move || follow_orders_from_core(&core, &node, &log);
     if let Err(error) = spawn("archive orders", follow) {
         warn!(failed, "this node can't write to an archive"; "why" => %error);
     }
@@ -108,7 +129,8 @@ fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> std::io::Result<()
     std::thread::Builder::new().name(name.into()).spawn(work).map(drop)
 }
 
-fn follow_orders_from_core(core: &CoreClient, directory: &Path, log: &Logger) {
+fn follow_orders_from_core(core: &CoreClient, node: &OwnNode, log: &Logger) {
+    let directory = &node.directory;
     let backup_file = directory.join(LAST_BACKUP_TIME_FILE);
     let mut backup_wall_us = read_backup_time_us(&backup_file).unwrap_or(0);
     let refusal_file = directory.join(REFUSED_BACKUP_FILE);
@@ -166,7 +188,9 @@ fn follow_orders_from_core(core: &CoreClient, directory: &Path, log: &Logger) {
             term.hurry_if_disk_low();
         }
         believed_time.update(time, Instant::now());
-        mount.start_check_if_due(&orders, known.as_ref());
+        if orders.url.is_empty() || node.copy_guard.check_may_use_archive().is_ok() {
+            mount.start_check_if_due(&orders, known.as_ref());
+        }
         if let Some(Err(error)) = known.as_ref().map(|known| on_disk.save_if_due(known)) {
             warn!(log, "cannot store the state of the archive: after a restart of all nodes, its loss may not be \
                 noticed";
@@ -183,7 +207,7 @@ fn follow_orders_from_core(core: &CoreClient, directory: &Path, log: &Logger) {
                 }
                 _ => PruneState::default(),
             };
-            let new = ArchiverAssignment::start(orders, known, time, pruning, core, directory, log);
+            let new = ArchiverAssignment::start(orders, known, time, pruning, core, node, log);
             term = Some(new);
         }
         term.iter().for_each(|term| *lock(&term.last_cluster_time) = (time, Instant::now()));
@@ -204,7 +228,7 @@ impl ArchiverAssignment {
         time: ClusterTime,
         prune_state: PruneState,
         core: &CoreClient,
-        directory: &Path,
+        node: &OwnNode,
         log: &Logger,
     ) -> Arc<ArchiverAssignment> {
         let known = ArchiveReport { url_changed: orders.url_changed, ..known.unwrap_or_default() };
@@ -214,7 +238,7 @@ impl ArchiverAssignment {
             settings,
             orders,
             core: core.clone(),
-            data_directory: directory.to_owned(),
+            node: node.clone(),
             log: log.clone(),
             last_cluster_time: Mutex::new((time, Instant::now())),
             has_ended: AtomicBool::new(false),
@@ -235,7 +259,7 @@ impl ArchiverAssignment {
     /// Requests an update at once if less than twice the space for a pack is free, since the next pack may then need
     /// the space of older files.
     fn hurry_if_disk_low(&self) {
-        let file = std::fs::metadata(self.data_directory.join(CURRENT));
+        let file = std::fs::metadata(self.node.directory.join(CURRENT));
         let pack_bytes = disk_space::needed_for_base(file.map_or(0, |file| file.len()));
         if self.core.disk.free_bytes().is_ok_and(|free_bytes| free_bytes / 2 < pack_bytes) {
             self.needs_immediate_upload.store(true, Ordering::Relaxed);
@@ -302,6 +326,10 @@ impl ArchiverAssignment {
         while self.sleep_until_upload_due(due) {
             let began = Instant::now();
             let opened = match &mut uploads {
+                _ if let Err(why) = self.node.copy_guard.check_may_use_archive() => {
+                    self.prune_state.set_allowed(false);
+                    Err(why)
+                }
                 Some(uploads) => Ok(uploads),
                 None => ArchiveUploader::open(&self).map(|opened| uploads.insert(opened)),
             };
@@ -352,6 +380,8 @@ struct ArchiveUploader {
     store_confirmed_at: Option<Instant>,
     /// The number of objects before the newest folder, as the writer has last counted them.
     older_object_count: Option<usize>,
+    /// The generation of the newest file, if the last update was undecided.
+    undecided_generation: Option<Generation>,
 }
 
 impl ArchiveUploader {
@@ -363,8 +393,12 @@ impl ArchiveUploader {
         let mut settings = term.orders.settings.clone();
         settings.remove(ARCHIVE_URL);
         writer.cluster_settings = Some(settings);
-        let marker = std::fs::read_to_string(term.data_directory.join(TAKEOVER_MARKER_FILE));
+        let marker = std::fs::read_to_string(term.node.directory.join(TAKEOVER_MARKER_FILE));
         writer.may_take_over_archive = marker.is_ok_and(|url| url == term.orders.url);
+        writer.place = Some(term.node.place.clone());
+        writer.diverged_folder = FolderName::parse(&term.health.current_report().diverged_folder);
+        writer.taken_back_timeline =
+            FolderName::parse(&term.orders.taken_back).map(|folder| folder.timeline);
         Ok(ArchiveUploader {
             writer,
             archived_end: None,
@@ -373,6 +407,7 @@ impl ArchiveUploader {
             old_file_wait_since: None,
             store_confirmed_at: None,
             older_object_count: None,
+            undecided_generation: None,
         })
     }
 
@@ -439,13 +474,24 @@ impl ArchiveUploader {
     ) -> Result<bool> {
         let newest = &files.files_newest_first[0];
         self.writer.expected_end = term.health.expected_archive_end();
-        if !self.is_last_archived_file(newest) {
+        // An older file would list the archive again, and so put off the decision for ever.
+        let is_deciding = self.undecided_generation.take() == Some(newest.generation);
+        if !self.is_last_archived_file(newest) && !is_deciding {
             self.upload_older_generations(term, files)?;
         }
         // The archive is read after the files were listed, so a refusal is only certain with a second list.
         match self.upload_file_up_to(term, files, newest, newest.len, up_to_date) {
-            Ok(WriteOutcome::Undecided) => return Ok(false),
+            Ok(WriteOutcome::Undecided) => {
+                self.undecided_generation = Some(newest.generation);
+                return Ok(false);
+            }
             Ok(_) => {}
+            Err(WriteError::NeedsRebase(why))
+                if let Some(folder) = &self.writer.diverged_folder =>
+            {
+                term.health.record_divergence(folder);
+                bail!(why)
+            }
             Err(WriteError::NeedsRebase(why)) => bail!(
                 "{why}: set archive.url to a new place. Only `serve --restore` with --take-over-archive can continue \
                  the existing archive"
@@ -453,7 +499,7 @@ impl ArchiveUploader {
             Err(error) => return Err(error.into()),
         }
         if std::mem::take(&mut self.writer.may_take_over_archive) {
-            std::fs::remove_file(term.data_directory.join(TAKEOVER_MARKER_FILE))?;
+            std::fs::remove_file(term.node.directory.join(TAKEOVER_MARKER_FILE))?;
         }
         Ok(true)
     }

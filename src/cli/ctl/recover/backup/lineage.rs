@@ -1,4 +1,4 @@
-//! Decides by its hashes whether a backup whose name has no origin is of this database.
+//! Decides by its hashes whether a backup is of this database. Its name may have no origin, or that of a copy.
 //!
 //! A chain identifies all bytes before it. So a backup is an earlier state of this database if a file of the cluster,
 //! or another of its backups, has the same chain at the same offset. If no such file is left, the cluster's record of
@@ -6,7 +6,9 @@
 
 use std::path::{Path, PathBuf};
 
-use packmaster_core::replica::{GenerationDescriptor, Origin, SharedSource, base_of, locked};
+use packmaster_core::replica::{
+    FileOffer, GenerationDescriptor, Origin, SharedSource, base_of, locked,
+};
 use packmaster_core::shelf::{Moment, Scan};
 use packmaster_core::storage::DiskFile;
 use packmaster_core::types::{Chain, Generation, Seq};
@@ -41,6 +43,11 @@ impl Backup {
 
     pub fn last_seq(&self) -> Seq {
         self.last_tx.seq
+    }
+
+    fn generation_and_base_hash(&self) -> Option<(Generation, Chain)> {
+        let (generation, hash) = base_of(&open_read_only(&self.path).ok()?).ok()?;
+        Some((generation?, hash))
     }
 
     fn has_as_prefix(&self, other: &Backup) -> bool {
@@ -114,12 +121,42 @@ impl<'a> LineageChecker<'a> {
         !self.predates_rescue_or_loss(backup) && self.matches_past_generation(backup)
     }
 
-    fn matches_past_generation(&self, backup: &Backup) -> bool {
-        let base = open_read_only(&backup.path).ok().and_then(|file| base_of(&file).ok());
-        let Some((Some(generation), base_hash)) = base else { return false };
-        let known = |number: u64| {
-            self.plan.provenance.bases.iter().find(|base| base.generation == Generation(number))
+    /// Whether `backup` is verified to be no earlier state than `newest`. A copy on another host makes such backups.
+    pub fn has_diverged(&self, backup: &Backup, newest: &Backup) -> bool {
+        let last = backup.last_tx;
+        if last.seq > newest.last_tx.seq {
+            return true;
+        }
+        let Some((generation, base_hash)) = backup.generation_and_base_hash() else { return false };
+        if generation.0 > u64::from(self.plan.files[0].id)
+            || self.recorded_base(generation.0).is_some_and(|base| base.base_hash != base_hash)
+        {
+            return true;
+        }
+        // After the cut, a node's older file may be incomplete.
+        if let Some(next) = self.recorded_base(generation.0.saturating_add(1))
+            && last.seq >= next.cut
+        {
+            return next.cut.0 > 0
+                && backup.chain_at_pack_cut(next).is_some_and(|chain| chain != next.cut_chain);
+        }
+        let is_newest = |file: &FileOffer| file.id == self.plan.files[0].id;
+        let mut files =
+            self.plan.files.iter().filter(|file| is_newest(file) || file.len >= last.len);
+        let Some(file) = files.find(|file| u64::from(file.id) == generation.0) else {
+            return false;
         };
+        LastTransaction::read_from_source(&mut *locked(&self.cluster_files), file, last.len)
+            .is_ok_and(|found| found != Some(last))
+    }
+
+    fn recorded_base(&self, generation: u64) -> Option<&GenerationDescriptor> {
+        self.plan.provenance.bases.iter().find(|base| base.generation == Generation(generation))
+    }
+
+    fn matches_past_generation(&self, backup: &Backup) -> bool {
+        let Some((generation, base_hash)) = backup.generation_and_base_hash() else { return false };
+        let known = |number| self.recorded_base(number);
         let Some(next) = known(generation.0.saturating_add(1)) else { return false };
         if backup.last_tx.seq >= next.cut && next.cut.0 > 0 {
             return backup.chain_at_pack_cut(next) == Some(next.cut_chain);

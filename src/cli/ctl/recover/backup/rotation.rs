@@ -22,8 +22,8 @@ use crate::client::{Failure, refused};
 #[derive(Default)]
 pub(super) struct RotationResult {
     pub removed_backups: Vec<String>,
-    /// Backups that are not verified to be of this database: named by version 0.2.0, perhaps for another cluster, or
-    /// from before a rescue.
+    /// Backups that are not verified to be of this database: named by version 0.2.0, perhaps for another cluster;
+    /// from before a rescue; or made by a copy on another host.
     pub kept_as_maybe_foreign: Vec<String>,
     /// Unreadable or incomplete files. They must not take the place of a good backup, and a person should look at them.
     pub kept_as_incomplete: Vec<String>,
@@ -152,10 +152,12 @@ pub(super) fn remove_obsolete_backups(
             rotated.kept_as_maybe_foreign.push(backup.name);
         }
     }
-    rotated.kept_as_maybe_foreign.sort();
     own.sort();
     let discarded = own.extract_if(.., |backup| lineage.has_discarded_commits(backup));
     rotated.kept_for_discarded_commits.extend(discarded.map(|backup| backup.name));
+    let diverged = own.extract_if(.., |backup| lineage.has_diverged(backup, &new));
+    rotated.kept_as_maybe_foreign.extend(diverged.map(|backup| backup.name));
+    rotated.kept_as_maybe_foreign.sort();
     if keep.has_calendar_rules() {
         rotated.kept_as_misdated = extract_misdated(&mut own, date_in_name(&new.name));
     }

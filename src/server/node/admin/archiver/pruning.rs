@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use slog::{info, warn};
 
 use super::ArchiverAssignment;
-use crate::archive::{self, InspectedListing, Store, words};
+use crate::archive::{self, FormerRetention, InspectedListing, Store, words};
 use crate::system::lock;
 
 /// Old folders are removed at most this often.
@@ -55,6 +55,7 @@ pub(super) struct Pruner<'a> {
     has_listed_archive: bool,
     /// `InspectedListing::next_prunable_time_us` of the last review.
     next_prunable_time_us: Option<u64>,
+    former_retention: Option<FormerRetention>,
     /// The log has said that expired folders stay until the clock is confirmed.
     has_logged_clock_wait: bool,
 }
@@ -65,6 +66,7 @@ impl<'a> Pruner<'a> {
             assignment,
             has_listed_archive: false,
             next_prunable_time_us: None,
+            former_retention: None,
             has_logged_clock_wait: false,
         }
     }
@@ -72,6 +74,19 @@ impl<'a> Pruner<'a> {
     pub fn on_archive_listed(&mut self, review: &InspectedListing) {
         self.has_listed_archive = true;
         self.next_prunable_time_us = review.next_prunable_time_us();
+        let before = std::mem::replace(&mut self.former_retention, review.former_retention());
+        if let Some(former) = self.former_retention.filter(|former| Some(*former) != before)
+            && self.keep_us() != self.assignment.settings.archive_keep_us
+        {
+            warn!(self.assignment.log, "the former archive.keep still applies, since this node has changed its place";
+                "until" => words::format_time(former.until_us));
+        }
+    }
+
+    fn keep_us(&self) -> u64 {
+        let own_us = self.assignment.settings.archive_keep_us;
+        let now_us = self.assignment.cluster_time_now().ages_wall_us;
+        self.former_retention.map_or(own_us, |former| former.keep_us_at(now_us, own_us))
     }
 
     /// Removes old folders if that is due. Returns whether it has tried.
@@ -97,12 +112,12 @@ impl<'a> Pruner<'a> {
             return false;
         }
         self.has_logged_clock_wait = false;
-        self.prune(store, time.ages_wall_us.saturating_sub(term.settings.archive_keep_us));
+        self.prune(store, time.ages_wall_us.saturating_sub(self.keep_us()));
         true
     }
 
     fn has_expired_folder_at(&self, now_us: u64) -> bool {
-        let keep_us = self.assignment.settings.archive_keep_us;
+        let keep_us = self.keep_us();
         let since_us = now_us.saturating_sub(keep_us);
         keep_us > 0 && self.next_prunable_time_us.is_some_and(|removal_us| removal_us <= since_us)
     }

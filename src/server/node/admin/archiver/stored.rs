@@ -34,7 +34,9 @@ impl ArchiveReportFile {
 
     pub fn save_if_due(&mut self, report: &ArchiveReport) -> io::Result<()> {
         let facts = |report: &ArchiveReport| {
-            let texts = [&report.folder, &report.oldest_folder, &report.fault].map(String::clone);
+            let texts =
+                [&report.folder, &report.oldest_folder, &report.fault, &report.diverged_folder]
+                    .map(String::clone);
             (report.url_changed, report.verified_wall_us, texts)
         };
         let has_progressed = (report.end, &report.verification)
