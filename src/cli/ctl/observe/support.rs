@@ -1,9 +1,14 @@
 //! `ctl support`: collects everything for a bug report into one archive.
 
-use std::path::PathBuf;
+use std::fs::File;
+use std::io::{self, IsTerminal};
+use std::os::fd::AsFd;
+use std::path::{Path, PathBuf};
 
 use packmaster_proto::admin;
 use packmaster_proto::admin::admin_request::Verb;
+use packmaster_server::config::OutputFormat;
+use packmaster_server::errln;
 use packmaster_server::system::wall_us;
 
 use super::record;
@@ -16,9 +21,13 @@ use crate::tools::replay;
 For every node that answers, the file contains its status, history, settings, configuration, metrics, the end of its \
 log, and the trace of its
 flight recording. It has names and addresses, but no keys, no URLs or commands of hooks, and no data of objects.
-Example: packmaster ctl support --to report.tar")]
+Examples: packmaster ctl support report.tar
+          packmaster ctl support - >report.tar")]
 pub struct Args {
-    /// The file to create
+    /// The file to create, or - for standard output
+    #[arg(conflicts_with = "to")]
+    file: Option<PathBuf>,
+    /// The same as FILE
     #[arg(long, value_name = "FILE", default_value = "packmaster-support.tar")]
     to: PathBuf,
     /// Add the flight recordings themselves, which contain recently used objects and the nodes' --set arguments. A
@@ -29,16 +38,30 @@ pub struct Args {
 
 type Part = (&'static str, Result<Vec<u8>, Failure>);
 
-pub(in crate::ctl) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
+pub(in crate::ctl) fn run(
+    client: &Client,
+    args: &Args,
+    output: OutputFormat,
+) -> Result<CtlOutput, Failure> {
     let status = client.status()?;
-    let mut archive = tar::Builder::new(record::create_private_file(&args.to)?);
+    let to = args.file.as_ref().unwrap_or(&args.to);
+    let is_standard_output = to == Path::new("-");
+    let file =
+        if is_standard_output { standard_output()? } else { record::create_private_file(to)? };
+    let name = if is_standard_output {
+        "the bundle to standard output".into()
+    } else {
+        to.to_string_lossy()
+    };
+    let failed = |error| refused(format!("cannot write {name}: {error}"));
+    let mut archive = tar::Builder::new(file);
     let mut add = |name: &str, content: &[u8]| {
         let mut header = tar::Header::new_gnu();
         header.set_size(content.len() as u64);
         header.set_mode(0o600);
         header.set_mtime(wall_us() / 1_000_000);
         let path = format!("packmaster-support/{name}");
-        archive.append_data(&mut header, path, content).map_err(refused)
+        archive.append_data(&mut header, path, content).map_err(failed)
     };
     // The nodes are asked in parallel, so that their recordings cover the same time.
     let parts: Vec<Vec<Part>> = std::thread::scope(|scope| {
@@ -54,17 +77,35 @@ pub(in crate::ctl) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Fai
         for (name, content) in parts {
             match content {
                 Ok(content) => add(&format!("{}/{name}", node.name), &content)?,
+                Err(_) if !node.answering => {
+                    missing.push(format!("Missing: {name} of {}: it does not answer", node.name))
+                }
                 Err(why) => missing.push(format!("Missing: {name} of {}: {why}", node.name)),
             }
         }
     }
     add("summary.txt", format!("{}\n{}\n", status.summary, missing.join("\n")).as_bytes())?;
-    archive.finish().map_err(refused)?;
+    archive.finish().map_err(failed)?;
     let data = if args.with_data { "data" } else { "no data" };
-    let mut text = format!("Saved {}. It contains {data} of objects.", args.to.display());
+    let mut text = format!("Saved {name}. It contains {data} of objects.");
     text += format!("\n{}", missing.join("\n")).trim_end();
-    let json = serde_json::json!({"outcome": "done", "file": args.to.to_string_lossy(), "missing": missing});
-    Ok(CtlOutput { text, json, exit_code: 0 })
+    let json =
+        serde_json::json!({"outcome": "done", "file": to.to_string_lossy(), "missing": missing});
+    match output {
+        _ if !is_standard_output => return Ok(CtlOutput { text, json, exit_code: 0 }),
+        OutputFormat::Table => errln!("{text}"),
+        OutputFormat::Json => errln!("{json:#}"),
+    }
+    Ok(CtlOutput::empty())
+}
+
+fn standard_output() -> Result<File, Failure> {
+    if io::stdout().is_terminal() {
+        return Err(refused(
+            "standard output is a terminal: add >FILE, and run kubectl or docker without -t",
+        ));
+    }
+    io::stdout().as_fd().try_clone_to_owned().map(File::from).map_err(refused)
 }
 
 fn collect_node_files(node: &Client, with_data: bool) -> Vec<Part> {

@@ -4,6 +4,7 @@
 //! uploaded to a node. Then the request goes to the Raft leader, and the rest runs as a pack.
 
 mod interrupt;
+mod pipe;
 pub(in crate::ctl) mod plan;
 mod warnings;
 
@@ -24,6 +25,7 @@ use packmaster_server::errln;
 use self::interrupt::InterruptGuard;
 use self::plan::PreparedRestore;
 use crate::client::{Client, Failure, refused};
+use crate::ctl::options::with_own_data_option;
 use crate::ctl::{CtlOutput, POLL_INTERVAL, success_output};
 use crate::tools::archive::{FolderUpToPiece, RestorePoint, SecretKeyFileArg};
 use crate::tools::from_archive::{STATE_OPTIONS, restore_archive_to_file};
@@ -34,9 +36,12 @@ const PROGRESS_PRINT_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Debug, clap::Args)]
 #[command(
-    group = clap::ArgGroup::new("state").args(["at_seq", "at_time", "from", "release"]).multiple(true).required(true),
+    group = clap::ArgGroup::new("state")
+        .args(["at_seq", "at_time", "from", "standard_input", "release"])
+        .multiple(true)
+        .required(true),
     override_usage = "packmaster ctl restore [OPTIONS] <--at-seq|--at-time|--from> <STATE>\n       packmaster ctl \
-        restore --release",
+        restore [OPTIONS] - <FILE\n       packmaster ctl restore --release",
     after_help = "\
 Shows what would change, and asks for confirmation. All later commits are discarded, including those made while it \
 runs. The next transaction of each client sees the restored state; some restores disconnect the clients for that. \
@@ -47,6 +52,7 @@ Examples:
   packmaster ctl restore --at-time 1h --dry-run
   packmaster ctl restore --at-seq 1234
   packmaster ctl restore --from friday.durus --yes
+  packmaster ctl restore - --yes <friday.durus
   packmaster ctl restore --from s3://bucket/site --at-time \"2026-12-18 18:00\""
 )]
 pub struct Args {
@@ -55,6 +61,9 @@ pub struct Args {
     /// Take the state from this Durus file, or from this archive: a directory or s3://BUCKET/PREFIX
     #[arg(long, value_name = "FILE-OR-ARCHIVE")]
     from: Option<String>,
+    /// Take the state from the Durus file on standard input. It is first copied into TMPDIR
+    #[arg(value_name = "-", value_parser = pipe::parse_dash, conflicts_with = "from")]
+    standard_input: Option<String>,
     /// With an archive: restore the file in this folder, up to and including this object
     #[arg(long, value_name = "FOLDER[/OBJECT]", requires = "from")]
     up_to: Option<FolderUpToPiece>,
@@ -70,7 +79,7 @@ pub struct Args {
     #[arg(long, value_name = "ID")]
     cluster_id: Option<String>,
     /// Restore nothing, but stop keeping the states from before earlier restores, to free their disk space
-    #[arg(long, conflicts_with_all = ["at_seq", "at_time", "from", "dry_run"])]
+    #[arg(long, conflicts_with_all = ["at_seq", "at_time", "from", "standard_input", "dry_run"])]
     release: bool,
 }
 
@@ -94,8 +103,9 @@ pub(in crate::ctl) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Fai
     let dry_run = Restore { source: Some(Default::default()), dry_run: true, release: false };
     client.look(Verb::Restore(dry_run))?;
     args.at.refuse_if_clocks_disagree(client)?;
+    let from = args.from.as_ref().or(args.standard_input.as_ref());
     let in_cluster = |state| PreparedRestore::from_cluster_history(client, state);
-    let mut planned = match (&args.from, args.at.requested_moment()) {
+    let mut planned = match (from, args.at.requested_moment()) {
         (Some(from), _) => plan_from_file_or_archive(client, from, args, &interrupt)?,
         (None, Some(Moment::Seq(seq))) => in_cluster(State::AtSeq(seq.0))?,
         (None, Some(Moment::Time(time_us))) => in_cluster(State::AtWallUs(time_us))?,
@@ -117,7 +127,11 @@ pub(in crate::ctl) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Fai
     }
     errln!("{}", planned.preview_text());
     if !args.yes {
-        prompt_for_confirmation(&planned, &cluster_id)?;
+        prompt_for_confirmation(
+            &planned,
+            &cluster_id,
+            from.is_some_and(|from| pipe::is_pipe(from)),
+        )?;
     }
     let last_decision = client.status()?.decisions;
     interrupt.lock_pending_cleanup().command_prints_outcome = true;
@@ -125,11 +139,11 @@ pub(in crate::ctl) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Fai
     client.change(Verb::Restore(restore))?;
     let (text, generation) = wait_for_restore_end(client, last_decision, &interrupt)
         .map_err(|failure| planned.add_damage_advice(failure))?;
+    let text = with_own_data_option(&text);
     json["generation"] = generation.into();
     json["message"] = text.clone().into();
-    errln!(
-        "The previous state is kept for a day. `packmaster ctl restore --release` frees its disk space earlier."
-    );
+    let release = with_own_data_option("packmaster ctl restore --release");
+    errln!("The previous state is kept for a day. `{release}` frees its disk space earlier.");
     Ok(CtlOutput { text, json, exit_code: 0 })
 }
 
@@ -141,13 +155,22 @@ fn plan_from_file_or_archive(
 ) -> Result<PreparedRestore, Failure> {
     let place = from.strip_prefix("archive:").unwrap_or(from);
     let moment = args.at.requested_moment();
-    if place == from && !place.contains("://") && !Path::new(place).is_dir() {
+    let is_pipe = pipe::is_pipe(from);
+    if !is_pipe && place == from && !place.contains("://") && !Path::new(place).is_dir() {
         return PreparedRestore::from_file(client, Path::new(from), moment, from, None, interrupt);
     }
-    let scratch =
-        tempfile::tempdir().map_err(|error| refused(format!("cannot use TMPDIR: {error}")))?;
+    let scratch = tempfile::TempDir::with_prefix("packmaster-restore-").map_err(|error| {
+        refused(format!(
+            "cannot use TMPDIR: {error}. Set it to a directory with space for the database"
+        ))
+    })?;
     interrupt.lock_pending_cleanup().temp_directory = Some(scratch.path().to_owned());
     let file: PathBuf = scratch.path().join("state.durus");
+    if is_pipe {
+        let file = scratch.path().join("input");
+        let name = pipe::copy_to_file(from, &file)?;
+        return PreparedRestore::from_file(client, &file, moment, name, None, interrupt);
+    }
     let restore_point = RestorePoint { moment, up_to: args.up_to.clone(), has_older: false };
     let (folder, summary) =
         restore_archive_to_file("ctl", place, restore_point, &args.identity, &file)
@@ -160,13 +183,19 @@ fn plan_from_file_or_archive(
     Ok(planned)
 }
 
-fn prompt_for_confirmation(planned: &PreparedRestore, cluster_id: &str) -> Result<(), Failure> {
+fn prompt_for_confirmation(
+    planned: &PreparedRestore,
+    cluster_id: &str,
+    is_from_pipe: bool,
+) -> Result<(), Failure> {
     if !io::stdin().is_terminal() {
         let state =
             String::from_iter(planned.state_options.iter().flat_map(|option| [option, " "]));
         let replaced = [&STATE_OPTIONS[..], &["--cluster-id"]].concat();
         let options = format!("{state}--cluster-id={cluster_id:.8} --yes");
         let why = "nothing was restored, since there is no terminal to confirm on. To restore without confirmation";
+        let why =
+            format!("{why}{}", if is_from_pipe { ", give it the same input again" } else { "" });
         return Err(refused(next_step::run(own_command_replacing(&replaced, &options), why)));
     }
     errln!("Restore this state? Type yes:");
