@@ -63,7 +63,7 @@ fn code_in(text: &str) -> String {
 }
 
 fn commands_in(code: &str) -> Vec<Found> {
-    let ends = ["\"", "`", "\n", " #", ";", " &", "|", " >", ")", ". ", ", "];
+    let ends = ["\"", "`", "\n", " #", ";", " &", "|", " >", " <", ")", ". ", ", "];
     let first_command = |text: &str| {
         let end = ends.iter().filter_map(|end| text.find(end)).min().unwrap_or(text.len());
         text[..end].trim_end_matches('.').to_owned()

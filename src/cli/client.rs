@@ -130,7 +130,7 @@ impl Client {
 
     /// Connects to `node`. A client with a certificate bypasses the relay, since the certificate may grant more rights
     /// than the user has on the local socket.
-    fn greet(&self, node: &str, deadline: Instant) -> Result<Stream, GreetingError> {
+    pub(crate) fn greet(&self, node: &str, deadline: Instant) -> Result<Stream, GreetingError> {
         if self.credentials.is_empty()
             && let Some(socket) = &self.relay_socket
             && let Some(stream) = greeting::connect_through_relay(socket, node, deadline)

@@ -21,7 +21,7 @@ use packmaster_server::errln;
 use packmaster_server::system::print_error_and_fail;
 use serde_json::json;
 
-use self::hosts::{authority, invite, member};
+use self::hosts::{authority, copy, invite, member};
 use self::observe::{generations, history, log, probe, record, status, support, top, what_if};
 use self::operate::{config, drain, pack, pause, promote, upgrade, verify};
 use self::options::Options;
@@ -81,7 +81,7 @@ pub const GROUPS: [(&str, &[&str]); 6] = [
         "Maintenance",
         &["pack", "config", "promote", "drain", "pause", "resume", "upgrade", "verify"],
     ),
-    ("Backups and earlier states", &["backup", "restore", "undo", "at"]),
+    ("Backups and earlier states", &["backup", "restore", "undo", "at", "copy"]),
     ("Members and certificates", &["member", "invite", "authority"]),
     ("After a loss of data or disks", &["rescue", "salvage", "orphans"]),
     ("Testing and bug reports", &["what-if", "support", "record"]),
@@ -125,6 +125,9 @@ enum Verb {
     Undo(undo::Args),
     /// Return the running cluster to an earlier state
     Restore(restore::Args),
+    /// Say what a copied data directory is, or take the archive back from a copy
+    #[command(subcommand, after_help = "Example: packmaster ctl copy new-database")]
+    Copy(copy::Verb),
     /// List, show or export data that a node has discarded and set aside
     #[command(subcommand, after_help = "Example: packmaster ctl orphans list")]
     Orphans(orphans::Verb),
@@ -181,6 +184,7 @@ pub fn run(args: Args) -> ExitCode {
     // The usual search of this host would advise starting the nodes that these commands need stopped.
     let has_own_places = match &verb {
         Verb::Rescue(_) => true,
+        Verb::Copy(verb) => verb.is_for_directory(),
         Verb::Salvage(args) => args.dir.is_some(),
         _ => false,
     };
@@ -197,6 +201,7 @@ pub fn run(args: Args) -> ExitCode {
     };
     let is_for_people = matches!(&verb, Verb::Status(args) if args.is_without_watch_or_check())
         && output == OutputFormat::Table;
+    let is_invite = matches!(verb, Verb::Invite(_));
     let result = match verb {
         Verb::Status(args) => status::run(&client, &args, output),
         Verb::Probe(args) => probe::run(&client, &args),
@@ -210,11 +215,12 @@ pub fn run(args: Args) -> ExitCode {
         Verb::Log(args) => log::run(&client, &args, output),
         Verb::WhatIf(args) => what_if::run(&client, &args),
         Verb::Record(args) => record::run(&client, &args),
-        Verb::Support(args) => support::run(&client, &args),
+        Verb::Support(args) => support::run(&client, &args, output),
         Verb::Backup(args) => backup::run(&client, &args, output),
         Verb::At(args) => backup::serve_past_state(&client, &args),
         Verb::Undo(args) => undo::run(&client, &args),
         Verb::Restore(args) => restore::run(&client, &args),
+        Verb::Copy(verb) => copy::run(&client, &verb, options.data.as_deref()),
         Verb::Orphans(verb) => orphans::run(&client, &verb),
         Verb::Member(verb) => member::run(&client, &verb, options.tls.directory()),
         Verb::Invite(args) => invite::run(&client, &args),
@@ -228,7 +234,7 @@ pub fn run(args: Args) -> ExitCode {
     };
     let result = match result {
         Err(Failure::Unreachable(why)) if options.has_no_node_address() && !has_own_places => {
-            status::report_local_services(why, is_for_people)
+            status::report_local_services(why, is_for_people, options.data.as_slice())
         }
         other => other,
     };
@@ -238,6 +244,9 @@ pub fn run(args: Args) -> ExitCode {
                 _ if answer.text.is_empty() && answer.json.is_null() => {}
                 OutputFormat::Table => print(&answer.text),
                 OutputFormat::Json => print(&format!("{:#}", answer.json)),
+            }
+            if is_invite && let Err(failure) = invite::withdraw_if_not_printed(&client, &answer) {
+                return fail(&failure, output);
             }
             ExitCode::from(answer.exit_code)
         }

@@ -46,7 +46,7 @@ pub(crate) fn open_read_only(file: &Path) -> Result<Arc<dyn DiskFile>> {
 
 /// Prints a line. A closed pipe, as after `head`, is not an error.
 pub(crate) fn print(line: &str) {
-    let _ = try_print_line(line);
+    packmaster_server::outln!("{line}");
 }
 
 pub(crate) fn try_print_line(line: &str) -> io::Result<()> {

@@ -3,14 +3,16 @@
 //! Each node, proxy and administrator has a directory (`home`). A node with the CA key (`issuer`) issues invitations,
 //! and all members keep them in their `ledger`; `names` says when a name is safe to give out. A `token` lets its holder
 //! `call` that node and `redeem` it. From then on its `renewal` fetches revocation lists and new certificates.
-//! `address` chooses addresses, `findable` lets commands find the nodes of their host, and `original` watches an
-//! imported file.
+//! `address` chooses addresses, `findable` lets commands find the nodes of their host, `original` watches an
+//! imported file, and `copy` keeps a copied directory apart from its original.
 //!
 //! No token is stored, and nothing of this is in Raft, so it all works without a majority. The only private key that
 //! travels is the CA's, when an administrator has it copied or removes its last holder.
 
 pub mod address;
 pub(crate) mod call;
+pub mod copy;
+pub mod creation_mark;
 pub mod findable;
 pub mod home;
 pub mod issuer;

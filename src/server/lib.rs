@@ -16,6 +16,7 @@ pub mod node;
 pub mod own_command;
 pub mod pickle;
 pub mod proxy;
+pub mod root;
 pub mod runtime;
 pub mod salvage;
 pub mod security;

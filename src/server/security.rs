@@ -45,7 +45,7 @@ pub use records::TlsRecordCodec;
 pub use revoke::{revoke_removed_member, revoke_replaced_disk_cert};
 pub use tool::{Credentials, Stream, TlsOption};
 pub use words::explain;
-pub(crate) use words::{handshake_failure_kind, is_ca_mismatch};
+pub(crate) use words::{handshake_failure_kind, is_ca_mismatch, is_refused_as_revoked};
 
 /// What is wrong with a certificate, a key or their files. The text says what to do.
 #[derive(Debug, thiserror::Error)]

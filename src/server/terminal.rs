@@ -3,6 +3,7 @@
 
 use std::borrow::Cow;
 use std::io::{self, Write};
+use std::sync::OnceLock;
 
 /// Escapes control characters, and characters that reorder a line, as JSON does. So JSON keeps its meaning. The
 /// characters in `kept` are not escaped.
@@ -40,10 +41,25 @@ pub fn write_line(to: impl Write, line: std::fmt::Arguments<'_>) {
     let _ = EscapingWriter(to).write_all(format!("{line}\n").as_bytes());
 }
 
+static OUTPUT_ERROR: OnceLock<String> = OnceLock::new();
+
+/// Writes a line to standard output. The command goes on after an error, and fails at its end.
+pub fn print_line(line: std::fmt::Arguments<'_>) {
+    let written = EscapingWriter(io::stdout()).write_all(format!("{line}\n").as_bytes());
+    if let Some(error) = written.err().filter(|error| error.kind() != io::ErrorKind::BrokenPipe) {
+        OUTPUT_ERROR.get_or_init(|| error.to_string());
+    }
+}
+
+/// Why [`print_line`] has lost a line. A reader that has closed the pipe wanted no more.
+pub fn output_error() -> Option<&'static str> {
+    OUTPUT_ERROR.get().map(String::as_str)
+}
+
 /// In place of `println!`.
 #[macro_export]
 macro_rules! outln {
-    ($($format:tt)+) => { $crate::terminal::write_line(std::io::stdout(), format_args!($($format)+)) };
+    ($($format:tt)+) => { $crate::terminal::print_line(format_args!($($format)+)) };
 }
 
 /// In place of `eprintln!`.

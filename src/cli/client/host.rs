@@ -1,8 +1,9 @@
-//! Finds the node or proxy that a command means. `inventory` lists what the host has, and `choice` has the rules. This
-//! file turns a choice into addresses, a directory, or an error.
+//! Finds the node or proxy that a command means. `inventory` lists what the host has, `kinship` groups that into
+//! clusters, and `choice` has the rules. This file turns a choice into addresses, a directory, or an error.
 
 mod choice;
 mod inventory;
+mod kinship;
 #[cfg(test)]
 mod tests;
 
@@ -12,12 +13,17 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use packmaster_core::admin::model::Status;
 use packmaster_core::admin::render::shell::{printable, quoted};
+use packmaster_server::enrolment::copy;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
+use packmaster_server::node::datadir::markers::original_behind_link;
 use packmaster_server::runtime::systemd::StatusKind::{self, CannotStart, Running};
+use packmaster_server::system::is_same_file;
 
 use self::choice::Choice::{DefaultPorts, Found, Nothing, Several};
 pub(crate) use self::choice::{Choice, Purpose, choose};
-pub(crate) use self::inventory::{Distance, Entry, State, inventory, processes_and_services};
+pub(crate) use self::inventory::{
+    Distance, Entry, Standing, State, inventory, processes_and_services,
+};
 use super::units::SystemdUnit;
 use super::{Client, process};
 
@@ -39,27 +45,49 @@ fn ask(socket: &str, timeout: Duration) -> Option<RunningNode> {
 }
 
 pub(crate) fn running(entry: &Entry) -> Option<RunningNode> {
-    ask(entry.socket.as_ref()?, STATUS_TIMEOUT)
+    let node = ask(entry.socket.as_ref()?, STATUS_TIMEOUT)?;
+    Some(RunningNode { directory: entry.home.clone()?, ..node })
 }
 
 pub(crate) fn running_in(home: &EnrolmentDirectory) -> Option<RunningNode> {
-    processes_and_services().iter().filter(|entry| entry.is_in(home)).find_map(running)
+    running(inventory::entry_of(&mut processes_and_services(), home.clone(), Distance::Here))
 }
 
 /// The addresses for `ctl`. A stopped node has one too, at which `status --watch` sees it return.
 pub(crate) fn cluster_addresses(named: &[PathBuf]) -> Result<Vec<String>> {
+    named.iter().try_for_each(|path| refuse_copied_link(path))?;
     match choose(&inventory(named), Purpose::Cluster) {
         Found(nodes) | Nothing(nodes) => Ok(nodes.iter().filter_map(Entry::address).collect()),
-        DefaultPorts(_) => Ok(DEFAULT_PORTS.map(String::from).into()),
+        DefaultPorts(near) => Ok(DEFAULT_PORTS
+            .into_iter()
+            .filter(|port| !is_of_other_directory(port, &near))
+            .map(String::from)
+            .collect()),
         Several(nodes) => bail!(
             "this host has nodes of several clusters. Run the command in the directory of one node, or add:{}",
-            list(&nodes, |node| Some(format!("--node {}", quoted(&node.address()?))))
+            list(&nodes, |node| match &node.home {
+                Some(home) => Some(format!("--data {}", quoted(&home.path().to_string_lossy()))),
+                None => Some(format!("--node {}", quoted(node.socket.as_ref()?))),
+            })
         ),
     }
 }
 
+/// Whether the command is beside nodes that are configured by hand, and the cluster at `port` has none of them.
+fn is_of_other_directory(port: &str, near: &[Entry]) -> bool {
+    let here = Vec::from_iter(
+        near.iter().filter(|entry| entry.distance == Distance::Here).flat_map(|entry| &entry.home),
+    );
+    let is_here = |path: &String| here.iter().any(|home| is_same_file(home.path(), path.as_ref()));
+    let has_none = |node: RunningNode| {
+        !node.status.nodes.iter().flat_map(|member| &member.data_dir).any(is_here)
+    };
+    !here.is_empty() && ask(port, STATUS_TIMEOUT).is_some_and(has_none)
+}
+
 /// The directory that was `given`, or else the one that is meant here. Its node may have left, or been removed.
 pub(crate) fn find_directory(given: Option<&Path>, purpose: Purpose) -> Result<EnrolmentDirectory> {
+    given.map_or(Ok(()), refuse_copied_link)?;
     let given = given.map(EnrolmentDirectory::new).transpose()?;
     choose_directory(&given.map_or_else(|| inventory(&[]), |home| vec![Entry::read(home)]), purpose)
 }
@@ -91,6 +119,9 @@ pub(crate) fn list(entries: &[Entry], name: impl Fn(&Entry) -> Option<String>) -
 
 /// A sentence about the state of an entry, with the command that helps.
 pub(crate) fn describe(entry: &Entry) -> String {
+    if let Some(original) = &entry.marked_original {
+        return copied_marker_notice(original);
+    }
     let Some(home) = &entry.home else { return "a process runs in an unknown directory".into() };
     let (title, path) = (printable(&home.title()), quoted(&home.path().to_string_lossy()));
     let unit = SystemdUnit::find_for_directory(home);
@@ -101,7 +132,10 @@ pub(crate) fn describe(entry: &Entry) -> String {
     let start = unit.map(|unit| unit.systemctl_command_line("start"));
     let start = start.unwrap_or_else(|| format!("packmaster join --data {path}"));
     let is_running = entry.socket.is_some() || process::find_pid_using(home).is_some();
-    let copied = || Some(copy_notice(home, &original_of_copy(home)?));
+    let copied = || {
+        let state = if is_running { "runs" } else { "does not run" };
+        Some(format!("{}, and {state}", copy::notice(home, originals_of(home).first()?)))
+    };
     home.removal_notice().or(missing).or(denied).or_else(copied).unwrap_or_else(|| match entry.state {
         State::Missing => format!(
             "{path} is missing, or has no node: mount its disk, or put it back. If it is lost, see \"A missing data \
@@ -119,15 +153,24 @@ pub(crate) fn describe(entry: &Entry) -> String {
     })
 }
 
-/// The directory of which this stopped one is a copy: one that a process or service uses, or where the node last ran.
-pub(crate) fn original_of_copy(home: &EnrolmentDirectory) -> Option<EnrolmentDirectory> {
-    let last_used = EnrolmentDirectory::new(&home.read_node().ok()?.data).ok();
-    let in_use = processes_and_services().into_iter().filter_map(|entry| entry.home);
-    let is_original = |other: &EnrolmentDirectory| !other.is_same(home) && other.is_copy_of(home);
-    in_use.chain(last_used).find(is_original).filter(|_| running_in(home).is_none())
+pub(crate) fn directories_in_use() -> Vec<EnrolmentDirectory> {
+    processes_and_services().into_iter().filter_map(|entry| entry.home).collect()
 }
 
-pub(crate) fn copy_notice(copy: &EnrolmentDirectory, original: &EnrolmentDirectory) -> String {
-    let [copy, original] = [copy, original].map(|home| quoted(&home.path().to_string_lossy()));
-    format!("{copy} is a copy of {original}, and may lack commits")
+/// The directories of this host of which this one is a copy.
+pub(crate) fn originals_of(home: &EnrolmentDirectory) -> Vec<EnrolmentDirectory> {
+    copy::originals_of(home, &directories_in_use())
+}
+
+pub(crate) fn refuse_copied_link(path: &Path) -> Result<()> {
+    let Some(original) = original_behind_link(path) else { return Ok(()) };
+    bail!("{} is only a link: {}", path.display(), copied_marker_notice(&original))
+}
+
+pub(crate) fn copied_marker_notice(original: &Path) -> String {
+    format!(
+        "this place was copied from a site whose database is in {}, and that directory was not copied. {}",
+        quoted(&original.to_string_lossy()),
+        copy::staging_advice(original)
+    )
 }

@@ -1,26 +1,93 @@
-//! Finds and stops the process that uses a directory. A stored process id might by now belong to another program.
+//! Finds and stops the process that uses a directory.
+//!
+//! A pid, a socket's name and a path from /proc are only hints: they may come from a container, and the directory at a
+//! path may have been exchanged. A process belongs to a directory if it listens on the socket in that directory, or on
+//! one with that directory's mark (`findable`). Processes of 0.6.0 have no mark, and are checked through /proc.
 
 use std::ffi::OsStr;
+use std::io::ErrorKind;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use packmaster_server::enrolment::findable::connect;
+use packmaster_server::enrolment::copy;
+use packmaster_server::enrolment::findable::{self, directory_mark, mark_in};
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::errln;
-use rustix::process::{Pid, Signal, kill_process};
+use packmaster_server::proxy::STATUS_SOCKET_PREFIX;
+use packmaster_server::security::Role;
+use packmaster_server::system::is_same_file;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open, test_kill_process};
 
 /// Time that a process gets to exit, as in the systemd units.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-pub(super) fn pid_listening_at(address: &str) -> Option<Pid> {
-    Some(rustix::net::sockopt::socket_peercred(connect(address).ok()?).ok()?.pid)
+/// A socket on which a node or proxy listens.
+#[derive(Clone, Debug)]
+pub(crate) struct Listener {
+    pub address: String,
+    /// None if the process is outside this pid namespace, or has been frozen for so long that its queue is full.
+    pub pid: Option<Pid>,
 }
 
-/// The directory from `serve` or `join` that has the `--config` of this node or proxy.
+impl Listener {
+    pub fn at(address: String) -> Option<Listener> {
+        match findable::connect(&address) {
+            Ok(stream) => Some(Listener { pid: findable::peer_pid(&stream), address }),
+            Err(error) => {
+                (error.kind() == ErrorKind::WouldBlock).then_some(Listener { address, pid: None })
+            }
+        }
+    }
+
+    /// The directory's own node. A copy of a socket's file leads nowhere, but `cp -l` makes a link that does.
+    pub fn inside(home: &EnrolmentDirectory) -> Option<Listener> {
+        Listener::at(socket_inside(home)?)
+    }
+
+    pub fn has_mark_of(&self, home: &EnrolmentDirectory) -> bool {
+        mark_in(&self.address)
+            .is_some_and(|mark| Some(mark) == directory_mark(home.path()).as_deref())
+    }
+
+    /// Whether the path that the process names as its directory means the same directory for this command.
+    pub fn confirms(&self, hint: &EnrolmentDirectory) -> bool {
+        if self.has_mark_of(hint) {
+            return true;
+        }
+        // A directory that cannot be entered disproves nothing: a sandbox may have put it over the real one.
+        if mark_in(&self.address).is_some() && hint.path().join(".").exists() {
+            return false;
+        }
+        let Some(pid) = self.pid else { return false };
+        let shares_pids = || {
+            findable::pid_in(&self.address).map_or_else(|| !is_in_container(pid), |own| own == pid)
+        };
+        sees_same_directory(pid, hint).unwrap_or_else(shares_pids)
+    }
+}
+
+/// None if that is a hard link to the socket of the directory's original.
+pub(super) fn socket_inside(home: &EnrolmentDirectory) -> Option<String> {
+    let socket = |home: &EnrolmentDirectory| home.path().join("ctl.sock");
+    let is_link = copy::former_place(home)
+        .is_some_and(|former| is_same_file(&socket(home), &socket(&former)));
+    (!is_link).then(|| socket(home).display().to_string())
+}
+
+/// The nodes of `serve` and `join`, and the proxies, that share this network.
+pub(super) fn listeners() -> impl Iterator<Item = (Role, Listener)> {
+    let nodes = findable::list_nodes().into_iter().map(|node| (Role::Node, node.address));
+    let proxies = findable::list_sockets(STATUS_SOCKET_PREFIX)
+        .into_iter()
+        .map(|address| (Role::Proxy, address));
+    nodes.chain(proxies).filter_map(|(role, address)| Some((role, Listener::at(address)?)))
+}
+
+/// The path from `serve` or `join` that has the `--config` of this node or proxy.
 pub(crate) fn directory_of(pid: Pid) -> Option<EnrolmentDirectory> {
     let line = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
     let mut words = line.split(|byte| *byte == 0);
@@ -34,42 +101,64 @@ pub(crate) fn directory_of(pid: Pid) -> Option<EnrolmentDirectory> {
     (is_enrolled && config.file_name() == home.configuration().file_name()).then_some(home)
 }
 
-pub(crate) fn is_same_file(one: &Path, other: &Path) -> bool {
-    let id = |path: &Path| path.metadata().ok().map(|file| (file.dev(), file.ino()));
-    id(one).is_some() && id(one) == id(other)
+/// The lock of a data directory, if the process is a node that has one open, and this user may see that.
+fn open_lock(pid: Pid) -> Option<PathBuf> {
+    let line = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
+    line.split(|byte| *byte == 0).nth(1).filter(|command| *command == b"node")?;
+    let mut files =
+        std::fs::read_dir(format!("/proc/{pid}/fd")).ok()?.flatten().map(|entry| entry.path());
+    files.find(|file| file.read_link().is_ok_and(|target| target.ends_with("lock")))
 }
 
-/// Whether `pid` is a node that has locked the directory, or a node or proxy that uses its configuration. A node that
-/// waits for its cluster has no lock yet.
-fn is_using_directory(pid: Pid, home: &EnrolmentDirectory) -> bool {
-    let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-    let is_node = line.split(|byte| *byte == 0).nth(1) == Some(b"node");
-    let is_lock = |entry: std::fs::DirEntry| {
-        entry.path().read_link().is_ok_and(|target| target.ends_with("lock"))
-            && is_same_file(&entry.path(), &home.path().join("lock"))
-    };
-    let files = || std::fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
-    directory_of(pid).is_some_and(|own| is_same_file(own.path(), home.path()))
-        || is_node && files().any(is_lock)
+/// None if this user cannot tell. Only root can look into a process that holds a key.
+fn sees_same_directory(pid: Pid, home: &EnrolmentDirectory) -> Option<bool> {
+    let root = Some(PathBuf::from(format!("/proc/{pid}/root")))
+        .filter(|root| root.exists() && home.path().exists())?;
+    Some(match open_lock(pid) {
+        Some(lock) => is_same_file(&lock, &home.path().join("lock")),
+        None => is_same_file(&root.join(home.path().strip_prefix("/").ok()?), home.path()),
+    })
 }
 
-/// The process that uses `home`. `None` if there is none, or this user may not inspect it.
+fn is_in_container(pid: Pid) -> bool {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+    status.lines().any(|line| line.starts_with("NSpid:") && line.matches('\t').count() > 1)
+}
+
+/// The process that uses `home`. `None` does not prove that there is none: it may be out of this user's sight.
 pub(crate) fn find_pid_using(home: &EnrolmentDirectory) -> Option<Pid> {
+    let marked = listeners()
+        .map(|(_, listener)| listener)
+        .filter(|listener| mark_in(&listener.address).is_some());
+    let (own, others): (Vec<_>, Vec<_>) = marked.partition(|listener| listener.has_mark_of(home));
+    if let Some(pid) =
+        Listener::inside(home).into_iter().chain(own).find_map(|listener| listener.pid)
+    {
+        return Some(pid);
+    }
+    // The sockets of a process of 0.6.0, of one in another network, and of one with a full queue tell nothing.
+    let is_using = |pid: &Pid| match open_lock(*pid) {
+        Some(lock) => is_same_file(&lock, &home.path().join("lock")),
+        None => directory_of(*pid).is_some_and(|hint| {
+            hint.is_same(home)
+                && sees_same_directory(*pid, &hint).unwrap_or_else(|| !is_in_container(*pid))
+        }),
+    };
     let entries = std::fs::read_dir("/proc").ok()?.flatten();
-    let mut all =
-        entries.filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?));
-    all.find(|pid| is_using_directory(*pid, home))
+    let all = entries.filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?));
+    all.filter(|pid| others.iter().all(|other| other.pid != Some(*pid))).find(is_using)
 }
 
-/// Stops the process that uses `home`, kills it if it hangs, and waits for its exit.
-/// Returns false if there is no such process, or this user may not inspect it.
+/// Stops the process that uses `home`, kills it if it hangs, and waits for its exit. Returns false if none is found.
 pub(crate) fn stop_process_using(home: &EnrolmentDirectory) -> Result<bool> {
     let Some(pid) = find_pid_using(home) else { return Ok(false) };
-    // A process's arguments vanish before its files are closed.
-    let status = Path::new("/proc").join(pid.as_raw_nonzero().to_string()).join("status");
-    let has_ended = || match std::fs::read_to_string(&status) {
-        Ok(text) => text.contains("\nState:\tZ") && text.contains("\nThreads:\t1\n"),
-        Err(_) => true,
+    // With `hidepid`, /proc does not show the process. Kernels before 5.3 have no such handles.
+    let handle = pidfd_open(pid, PidfdFlags::empty());
+    let has_ended = || match &handle {
+        Ok(handle) => {
+            poll(&mut [PollFd::new(handle, PollFlags::IN)], Some(&Timespec::default())) == Ok(1)
+        }
+        Err(_) => test_kill_process(pid).is_err() || is_zombie(pid),
     };
     for signal in [Signal::TERM, Signal::KILL] {
         kill_process(pid, signal).context("cannot stop its process: use sudo")?;
@@ -86,4 +175,9 @@ pub(crate) fn stop_process_using(home: &EnrolmentDirectory) -> Result<bool> {
         errln!("process {} has not exited within {limit_s} s", pid.as_raw_nonzero());
     }
     bail!("it cannot be killed, so it probably waits for a disk: see `dmesg`")
+}
+
+fn is_zombie(pid: Pid) -> bool {
+    let status = std::fs::read_to_string(Path::new("/proc").join(pid.to_string()).join("status"));
+    status.is_ok_and(|text| text.contains("\nState:\tZ") && text.contains("\nThreads:\t1\n"))
 }

@@ -1,6 +1,6 @@
 //! The options that all commands of `ctl` have: which nodes to ask, and how.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use packmaster_core::parse;
@@ -9,6 +9,7 @@ use packmaster_server::config::{
 };
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::enrolment::renewal::renew_if_due;
+use packmaster_server::own_command::partition_arguments;
 use packmaster_server::security::{PemFilePaths, TlsOption};
 
 use crate::client::{Client, host, is_unix_socket};
@@ -24,6 +25,9 @@ pub(super) struct Options {
     /// Take the addresses from this configuration of a node, instead of --node
     #[arg(long, global = true, value_name = "FILE")]
     config: Option<PathBuf>,
+    /// The data directory of a node on this host, instead of --node
+    #[arg(long, global = true, value_name = "DIR", conflicts_with = "config")]
+    pub data: Option<PathBuf>,
     /// Format of standard output
     #[arg(long, global = true, value_enum, default_value_t = OutputFormat::Table)]
     pub output: OutputFormat,
@@ -50,14 +54,27 @@ impl Options {
 
     /// Whether the command looks for a node on this host.
     pub(super) fn has_no_node_address(&self) -> bool {
-        self.config.is_none() && peer_addresses(&self.node).is_empty()
+        self.data.is_some() || self.config.is_none() && peer_addresses(&self.node).is_empty()
     }
 
     pub(super) fn resolve_node_addresses(&self) -> anyhow::Result<Vec<String>> {
+        if self.data.is_some() {
+            let has_node_option = !partition_arguments(&["--node", "--nodes"]).0.is_empty();
+            anyhow::ensure!(
+                !has_node_option,
+                "--data and --node both name a node: leave out one of them"
+            );
+            return host::cluster_addresses(self.data.as_slice());
+        }
         let given = match &self.config {
-            Some(file) => match node_directory_of(file) {
-                // Without a certificate, nothing would show that another database has taken the node's port.
-                Some(home) if self.tls.directory().is_none() => host::cluster_addresses(&[home])?,
+            Some(file) => match EnrolmentDirectory::of_configuration(file) {
+                // Without a certificate, nothing would show that another database has taken the node's port. The
+                // addresses in a copy may be those of its original.
+                Some(home)
+                    if self.tls.directory().is_none() || !host::originals_of(&home).is_empty() =>
+                {
+                    return host::cluster_addresses(&[home.path().to_owned()]);
+                }
                 _ => addresses_in(file)?,
             },
             None => peer_addresses(&self.node),
@@ -66,11 +83,11 @@ impl Options {
     }
 }
 
-/// The directory of the node for which `serve` or `join` has written this configuration.
-fn node_directory_of(config: &Path) -> Option<PathBuf> {
-    let config = config.canonicalize().ok()?;
-    let home = EnrolmentDirectory::new(config.parent()?).ok()?;
-    (home.has_metadata() && home.configuration() == config).then(|| home.path().to_owned())
+/// Adds this command's `--data` to the commands in `text`, which would otherwise mean the working directory's database.
+pub(super) fn with_own_data_option(text: &str) -> String {
+    let option =
+        String::from_iter(partition_arguments(&["--data"]).0.into_iter().map(|word| word + " "));
+    text.replace(" ctl ", &format!(" ctl {option}"))
 }
 
 /// Validates a list of addresses. It may be empty, since PACKMASTER_NODES may be set but empty.

@@ -11,6 +11,8 @@ mod leftovers;
 mod restore;
 pub mod serve;
 pub mod service;
+mod stock_server;
+mod stop;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -20,12 +22,14 @@ use packmaster_core::admin::render::shell::quoted;
 use packmaster_core::storage::task::CURRENT;
 use packmaster_server::config::RawConfig;
 use packmaster_server::disk::posix::{DirLock, PosixDisk};
+use packmaster_server::enrolment::copy;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::node::listen_check::{ListenCheck, check_new_addresses};
+use packmaster_server::root;
 
 use super::exit_code_of;
-use crate::client::process;
 use crate::client::units::SystemdUnit;
+use crate::client::{host, process};
 
 /// Returns the exit status of a command that changes system services, for which the advice should be to run as root.
 fn exit_code_advising_root(command: &str, result: Result<()>) -> ExitCode {
@@ -81,6 +85,7 @@ fn create_and_lock_directory(home: &EnrolmentDirectory) -> Result<DirLock> {
 /// Locks the directory for a start. With `as_service`, returns `None` if a node is running, which keeps its lock.
 fn claim_to_start(home: &EnrolmentDirectory, as_service: bool) -> Result<Option<DirLock>> {
     check_service_conflicts(home, as_service)?;
+    settle(home)?;
     match (process::find_pid_using(home), SystemdUnit::find_for_directory(home)) {
         (Some(_), _) if as_service => Ok(None),
         (_, Some(unit)) if !as_service && unit.state().is_ok_and(|state| state.is_running) => {
@@ -94,10 +99,23 @@ fn claim_to_start(home: &EnrolmentDirectory, as_service: bool) -> Result<Option<
     }
 }
 
-/// Refuses a start that would harm this directory's service, or a directory unfit for a service. Changes nothing.
+/// Prepares a directory that may have been moved or copied.
+fn settle(home: &EnrolmentDirectory) -> Result<()> {
+    let may_be_copy = copy::former_place(home).is_some() || copy::awaits_answer(home);
+    let in_use = if may_be_copy { host::directories_in_use() } else { Vec::new() };
+    Ok(copy::settle(home, &in_use)?)
+}
+
+/// Refuses a start that would harm this directory's service or owner, or a directory unfit for a service. Changes
+/// nothing.
 fn check_service_conflicts(home: &EnrolmentDirectory, as_service: bool) -> Result<()> {
+    host::refuse_copied_link(home.path())?;
     let Some(unit) = SystemdUnit::find_for_directory(home) else {
-        return if as_service { service::refuse_mixed_or_copied_dir(home) } else { Ok(()) };
+        return if as_service {
+            service::refuse_mixed_or_copied_dir(home)
+        } else {
+            Ok(root::refuse_in_directory_of_user(home.path())?)
+        };
     };
     if let Some(problem) = unit.missing_directory_message() {
         anyhow::bail!("{problem}");
@@ -137,12 +155,7 @@ fn refuse_after_leave(home: &EnrolmentDirectory) -> Result<()> {
     Ok(())
 }
 
-/// Writes the node's configuration with up-to-date paths, since the directory may have been moved.
 fn write_node_config(home: &EnrolmentDirectory, raw: RawConfig) -> Result<()> {
-    if let Some(original) = crate::client::host::original_of_copy(home) {
-        let notice = crate::client::host::copy_notice(home, &original);
-        packmaster_server::errln!("warning: {notice}");
-    }
     Ok(home.write_node(&with_data_and_tls_paths(home, raw))?)
 }
 

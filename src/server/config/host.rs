@@ -40,7 +40,7 @@ impl HostSystemFiles {
     }
 
     /// The mount point above `path` that is in /etc/fstab but has nothing mounted.
-    fn unmounted_mount_point(&self, path: &Path) -> Option<PathBuf> {
+    pub(crate) fn unmounted_mount_point(&self, path: &Path) -> Option<PathBuf> {
         // Both tables write spaces as \040.
         let points = |table: &str| -> Vec<PathBuf> {
             let lines = table.lines().map(str::trim).filter(|line| !line.starts_with('#'));

@@ -53,8 +53,8 @@ pub(super) fn configured_members(raw: &RawConfig) -> Result<Vec<RawMember>, Conf
     }])
 }
 
-/// The address to advertise: `host` replaces 0.0.0.0 and [::] in `listens`. None if `host` is needed and missing.
-fn advertised_address(listens: &str, host: Option<&str>) -> Option<String> {
+/// The address to advertise: `host` replaces `0.0.0.0` and `[::]` in `listens`. None if `host` is needed and missing.
+pub fn advertised_address(listens: &str, host: Option<&str>) -> Option<String> {
     let is_any = |host: &str| host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified());
     match host_and_port(listens) {
         Some((any, port)) if is_any(any) => match host?.parse() {

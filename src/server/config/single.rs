@@ -4,6 +4,8 @@
 
 use std::path::{Path, PathBuf};
 
+use packmaster_core::datadir::identity;
+
 use super::check::bad_key;
 use super::{
     Config, ConfigError, OneOrMore, RawConfig, RawLimits, RawListen, RawLog, RawMember, RawUnix,
@@ -17,6 +19,8 @@ const DEFAULT_PORT: u16 = 2972;
 /// Distances of the other ports from the Durus port, as in the playground.
 const PEER_PORT_OFFSET: u16 = 1000;
 const HTTP_PORT_OFFSET: u16 = 2000;
+const NAME_CHARS_MAX: usize = 64;
+const FALLBACK_NAME: &str = "single";
 
 pub const HELP: &str = "\
 Example, instead of `durus -s --file /srv/site.durus --port 2972`:
@@ -34,8 +38,8 @@ pub struct SingleNodeArgs {
     /// Directory for the node's files [default: FILE with its suffix replaced by .packmaster]
     #[arg(long, value_name = "DIR")]
     pub data: Option<PathBuf>,
-    /// Host to listen on; ::1 and :: are IPv6
-    #[arg(long, default_value = DEFAULT_HOST)]
+    /// Host to listen on; ::1 and :: are IPv6, and '' is 0.0.0.0
+    #[arg(long, default_value = DEFAULT_HOST, value_parser = parse_listen_host)]
     pub host: String,
     /// Port to listen on
     #[arg(long, default_value_t = DEFAULT_PORT, value_parser = clap::value_parser!(u16).range(1..))]
@@ -115,13 +119,10 @@ pub fn build_raw_config(options: &SingleNodeArgs) -> Result<RawConfig, ConfigErr
         http: options.http.clone().map_or_else(|| port_of(HTTP_PORT_OFFSET, "http"), Ok)?,
         ..RawMember::default()
     };
-    let name = file.file_stem().map(|stem| stem.to_string_lossy().into_owned());
-    let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-    let name = name.filter(|name| name.len() <= 64 && name.chars().all(fits));
     let allow_quit = options.allow_quit.then_some(true);
     let unix = options.owner.is_some() || options.group.is_some() || options.umask.is_some();
     Ok(RawConfig {
-        cluster: name.unwrap_or("single".into()),
+        cluster: cluster_name(&file, &data),
         node: "n1".into(),
         data,
         // A file that this user may not look for is not missing, and the import reports why it cannot be read.
@@ -144,6 +145,32 @@ pub fn build_raw_config(options: &SingleNodeArgs) -> Result<RawConfig, ConfigErr
         },
         ..RawConfig::default()
     })
+}
+
+/// For Python, and so for stock Durus, an empty host means all IPv4 addresses.
+pub fn parse_listen_host(given: &str) -> Result<String, std::convert::Infallible> {
+    Ok(if given.is_empty() { "0.0.0.0" } else { given }.to_owned())
+}
+
+/// The name of the file, in the characters that the name of a cluster may have.
+fn cluster_name(file: &Path, data: &Path) -> String {
+    let stem = file.file_stem().unwrap_or_default().to_string_lossy();
+    let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
+    if (1..=NAME_CHARS_MAX).contains(&stem.len()) && stem.chars().all(fits) {
+        return stem.into_owned();
+    }
+    let ascii = deunicode::deunicode(&stem);
+    let name = Vec::from_iter(ascii.split(|c| !fits(c)).filter(|word| !word.is_empty())).join("-");
+    let name = name.trim_start_matches(['.', '-']);
+    // Before 0.7.0, all such files got the fallback, and their directories keep it.
+    let identity = std::fs::read_to_string(data.join(identity::NAME)).unwrap_or_default();
+    let has_fallback =
+        identity.lines().any(|line| line == format!("cluster = \"{FALLBACK_NAME}\""));
+    if has_fallback || name.is_empty() {
+        FALLBACK_NAME.to_owned()
+    } else {
+        format!("{name:.NAME_CHARS_MAX$}")
+    }
 }
 
 /// Makes a path absolute, because the node may be started in any directory.
@@ -213,6 +240,23 @@ mod tests {
         let config = written(&[&unix[..], &more].concat()).unwrap();
         assert_eq!(config.listen.durus.len(), 2);
         assert_eq!((config.listen.unix.umask, config.log.level), (Some(7), slog::Level::Warning));
+    }
+
+    #[test]
+    fn a_cluster_is_named_after_its_file_unless_its_directory_has_the_fallback() {
+        let data = tempfile::tempdir().unwrap();
+        let name = |file: &str| cluster_name(file.as_ref(), data.path());
+        assert_eq!(
+            ["Läden 2.durus", "(-).durus", "a.b.durus"].map(name),
+            ["Laden-2", "single", "a.b"]
+        );
+        assert_eq!(name(&"é".repeat(70)), "e".repeat(64));
+        let disk = crate::disk::posix::PosixDisk::new(data.path());
+        identity::rewrite_or_create(&disk, "single", packmaster_core::types::NodeId(1), || {
+            Ok([1; 16])
+        })
+        .unwrap();
+        assert_eq!(name("Läden 2.durus"), "single");
     }
 
     #[test]

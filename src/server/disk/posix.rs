@@ -36,6 +36,7 @@ use packmaster_core::storage::{Disk, DiskError, DiskFile, SYNC_DIRECTORY_VERB};
 use self::file::{PosixFile, SharedOpenFile};
 use super::write_behind::BackgroundWrittenFile;
 use super::{private, release};
+use crate::root;
 
 /// A callback that receives the name of each file that this process syncs, and how long the sync took.
 pub(crate) static SYNC_OBSERVER: OnceLock<fn(&str, Duration)> = OnceLock::new();
@@ -152,6 +153,7 @@ impl PosixDisk {
     pub fn lock(&self) -> Result<DirLock, DiskError> {
         let path = self.checked_path("lock", LOCK_FILE_NAME)?;
         let file = self.create_file_options().open(&path).map_err(to_disk_error("lock", &path))?;
+        root::give_to_owner(&path);
         flock(&file, &path, "another packmaster node runs in this directory")?;
         Ok(DirLock { file })
     }
@@ -177,6 +179,7 @@ impl PosixDisk {
         self.ensure_root_directory().map_err(to_disk_error(verb, &path))?;
         if let Some(parent) = path.parent().filter(|parent| *parent != self.root) {
             self.make_dirs(parent).map_err(to_disk_error(verb, &path))?;
+            root::give_to_owner(parent);
         }
         Ok(path)
     }
@@ -303,6 +306,7 @@ impl Disk for PosixDisk {
         let path = self.prepare_path_for_write("create", name)?;
         // An existing file is emptied only after it was locked.
         let file = self.create_file_options().read(true).open(&path);
+        root::give_to_owner(&path);
         self.mark_parent_dirs_dirty(&path);
         let file =
             self.register_open_file(name, file.map_err(to_disk_error("create", &path))?, true)?;

@@ -22,6 +22,7 @@ fn has_setgid_bit(dir: &Path) -> bool {
 pub fn create_file(path: &Path) -> io::Result<File> {
     let file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(path)?;
     set_private_mode(&file, parent(path));
+    crate::root::give_to_owner(path);
     Ok(file)
 }
 

@@ -1,6 +1,6 @@
 //! Chooses the addresses and ports of a node or a proxy that has no configuration yet.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+use std::net::{IpAddr, SocketAddr, TcpListener, ToSocketAddrs, UdpSocket};
 use std::ops::Range;
 
 use nix::ifaddrs::getifaddrs;
@@ -20,13 +20,10 @@ pub const PROXY_PORTS: Range<u16> = 2990..2999;
 /// The address at which other hosts most likely reach this one: that of the default route, or else of the first
 /// interface.
 pub(crate) fn guess_reachable_ip() -> Option<IpAddr> {
-    // Connecting a UDP socket only looks up the route. The address is reserved for documentation.
-    let routed = || {
-        let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
-        socket.connect(("192.0.2.1", 9)).ok()?;
-        Some(socket.local_addr().ok()?.ip()).filter(|ip| !ip.is_loopback() && !ip.is_unspecified())
-    };
-    routed().or_else(|| {
+    // The address is reserved for documentation.
+    let routed =
+        own_ip_towards("192.0.2.1:9").filter(|ip| !ip.is_loopback() && !ip.is_unspecified());
+    routed.or_else(|| {
         let running = InterfaceFlags::IFF_UP | InterfaceFlags::IFF_RUNNING;
         let up = getifaddrs().ok()?.filter(|interface| interface.flags.contains(running));
         let all = up.filter_map(|interface| {
@@ -37,6 +34,25 @@ pub(crate) fn guess_reachable_ip() -> Option<IpAddr> {
         });
         all.filter(|ip| !ip.is_loopback()).min_by_key(IpAddr::is_ipv6)
     })
+}
+
+/// The address from which this host connects to `address`. Connecting a UDP socket only looks up the route.
+pub fn own_ip_towards(address: &str) -> Option<IpAddr> {
+    address.to_socket_addrs().ok()?.find_map(|target| {
+        let socket = UdpSocket::bind(if target.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).ok()?;
+        socket.connect(target).ok()?;
+        Some(socket.local_addr().ok()?.ip())
+    })
+}
+
+/// Whether two addresses of the form HOST:PORT are equal, or one is the name of the other. Two names are not
+/// compared: in Kubernetes or Docker, a cached answer for one may have the address that the other has by now.
+pub(crate) fn is_same_address(one: &str, other: &str) -> bool {
+    let resolves_to = |name: &str, numeric: &str| {
+        let Ok(wanted) = numeric.parse::<SocketAddr>() else { return false };
+        name.to_socket_addrs().is_ok_and(|mut all| all.any(|address| address == wanted))
+    };
+    one.eq_ignore_ascii_case(other) || resolves_to(one, other) || resolves_to(other, one)
 }
 
 /// Formats a host and a port as HOST:PORT.

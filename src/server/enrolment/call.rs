@@ -102,7 +102,7 @@ fn send(
     if reply.refused.is_empty() {
         return Ok((reply, own));
     }
-    let why = printable(&reply.refused);
+    let why = Vec::from_iter(reply.refused.lines().map(printable)).join("\n");
     Err(if reply.is_unknown {
         CallError::Unanswered(why)
     } else if is_node_starting(&reply) {

@@ -1,14 +1,24 @@
 //! Lets commands find the nodes on their host. A node from `serve` or `join` can have its directory anywhere, so it
 //! also listens for `ctl` on an abstract Unix socket, which commands look up in /proc.
+//!
+//! The name of such a socket has the device and inode of the directory. So a command can tell whose socket it is, even
+//! if the process is frozen, hidden, or in a container where the same path means another directory.
 
 use std::collections::BTreeSet;
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
+use std::path::Path;
 
+use nix::sys::socket::{getsockopt, sockopt};
 use rustix::net::{self, AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
+use rustix::process::Pid;
 
 const PREFIX: &str = "packmaster-node/";
-/// Longest cluster or node name within a socket's name, so that the whole name fits into a socket address.
-const NAME_PART_CHARS_MAX: usize = 38;
+/// Longest names within a socket's name, so that the whole name fits into a socket address.
+const CLUSTER_CHARS_MAX: usize = 38;
+const NODE_CHARS_MAX: usize = 12;
+/// No name of a cluster or a node has this.
+const MARK_PREFIX: &str = "dir=";
 
 /// A node that runs on this host.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -19,9 +29,40 @@ pub struct LocalNode {
 }
 
 /// The abstract socket name for this process, without the leading @.
-pub(crate) fn abstract_socket_name(cluster: &str, node: &str) -> String {
-    let pid = std::process::id();
-    format!("{PREFIX}{cluster:.NAME_PART_CHARS_MAX$}/{node:.NAME_PART_CHARS_MAX$}/{pid}")
+pub(crate) fn abstract_socket_name(cluster: &str, node: &str, directory: &Path) -> String {
+    format!(
+        "{PREFIX}{cluster:.CLUSTER_CHARS_MAX$}/{node:.NODE_CHARS_MAX$}{}",
+        name_suffix(directory)
+    )
+}
+
+/// The end of the name of a socket of this process, which runs in `directory`.
+pub(crate) fn name_suffix(directory: &Path) -> String {
+    format!("/{}/{}", directory_mark(directory).unwrap_or_default(), std::process::id())
+}
+
+/// Identifies a directory while a process uses it. None if it is missing, or this user may not look for it.
+pub fn directory_mark(directory: &Path) -> Option<String> {
+    let directory = directory.metadata().ok()?;
+    Some(format!("{MARK_PREFIX}{:x}.{:x}", directory.dev(), directory.ino()))
+}
+
+/// The [`directory_mark`] in an abstract address. The processes of 0.6.0 have none.
+pub fn mark_in(address: &str) -> Option<&str> {
+    address.strip_prefix('@')?.split('/').find(|part| part.starts_with(MARK_PREFIX))
+}
+
+/// The id that the process of an abstract address has in its own namespace.
+pub fn pid_in(address: &str) -> Option<Pid> {
+    Pid::from_raw(
+        address.strip_prefix('@')?.rsplit_once('/')?.1.parse().ok().filter(|pid| *pid > 0)?,
+    )
+}
+
+/// The process at the other end. None if it is outside this process's pid namespace.
+pub fn peer_pid(stream: &UnixStream) -> Option<Pid> {
+    // The kernel then reports 0, which rustix's call cannot return.
+    Pid::from_raw(getsockopt(stream, sockopt::PeerCredentials).ok()?.pid())
 }
 
 pub fn list_nodes() -> BTreeSet<LocalNode> {

@@ -5,7 +5,7 @@
 //! packmaster.toml   the configuration; an administrator has none
 //! tls/              ca.pem, cert.pem, key.pem, crl.pem, enrolment.json (`EnrolmentMetadata`), and a node's ledger.json
 //! authority/        on nodes that have the CA key: the CA, as `packmaster cert` creates it
-//! removed           marks a node that was removed from its cluster
+//! removed           marks a node that was removed from its cluster, or replaced by its copy
 //! ```
 
 use std::io::{self, ErrorKind};
@@ -16,7 +16,6 @@ use std::process::Command;
 
 use packmaster_core::admin::render::shell::quoted;
 use packmaster_core::admin::status::authority::{CA_DIRECTORY_NAME, CONFIG_FILE_NAME};
-use packmaster_core::next_step;
 use packmaster_core::storage::{reserve, whole};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -25,14 +24,16 @@ use super::original::ImportedFileStamp;
 use super::{EnrolmentError, Result, refuse};
 use crate::config::{Config, RawConfig, RawTls, Tls, file};
 use crate::disk::posix::PosixDisk;
-use crate::own_command::partition_arguments;
 use crate::security::issuing::{self, CertificateFields, TrustBundle};
 use crate::security::{Identity, PemFilePaths, Role, SecurityError};
 use crate::sudo;
-use crate::system::{normalise_path, user_name, with_suffix};
+use crate::system::{is_same_file, normalise_path, with_suffix};
 
 const TLS_DIRECTORY_NAME: &str = "tls";
 const METADATA_FILE_NAME: &str = "enrolment.json";
+/// What precedes the path of the copy in the file `removed`.
+const REPLACED_TEXT: &str =
+    "This directory does not start while this file exists. Its copy has replaced it:\n";
 const CONFIG_HEADER_COMMENT: &str = "# Written by packmaster. It keeps the keys that you add or change, but no \
     comments.\n# `packmaster config example` explains all keys of a node.\n\n";
 
@@ -84,6 +85,14 @@ impl EnrolmentDirectory {
         Self::containing_cert_files(files)
     }
 
+    /// The home whose own configuration this file is.
+    #[doc(hidden)]
+    pub fn of_configuration(file: &Path) -> Option<EnrolmentDirectory> {
+        let file = if file.is_symlink() { file.canonicalize().ok()? } else { file.to_owned() };
+        let home = EnrolmentDirectory::new(crate::system::parent(&file)).ok()?;
+        (home.has_metadata() && file.ends_with(CONFIG_FILE_NAME)).then_some(home)
+    }
+
     pub(crate) fn from_node_config(config: &Config) -> Option<EnrolmentDirectory> {
         match &config.tls {
             Tls::Required(files) => EnrolmentDirectory::containing_cert_files(files),
@@ -95,10 +104,9 @@ impl EnrolmentDirectory {
         &self.0
     }
 
-    /// Whether both are the same directory, even if one of the paths leads through a link.
+    /// Whether both are the same directory, even if one of the paths leads through a link or a mount.
     pub fn is_same(&self, other: &EnrolmentDirectory) -> bool {
-        let real_paths = || self.0.canonicalize().ok().zip(other.0.canonicalize().ok());
-        self.0 == other.0 || real_paths().is_some_and(|(own, other)| own == other)
+        self.0 == other.0 || is_same_file(&self.0, &other.0)
     }
 
     pub fn tls(&self) -> PathBuf {
@@ -156,9 +164,31 @@ impl EnrolmentDirectory {
         replace_file(&self.removal_marker_path(), text, 0o644)
     }
 
+    /// Keeps this directory from starting, also with release 0.6.0.
+    #[doc(hidden)]
+    pub fn mark_replaced_by(&self, copy: &EnrolmentDirectory) -> Result<()> {
+        replace_file(
+            &self.removal_marker_path(),
+            &format!("{REPLACED_TEXT}{}\n", copy.0.display()),
+            0o644,
+        )
+    }
+
+    pub(super) fn replacement(&self) -> Option<EnrolmentDirectory> {
+        let text = std::fs::read_to_string(self.removal_marker_path()).ok()?;
+        Some(EnrolmentDirectory(text.strip_prefix(REPLACED_TEXT)?.strip_suffix('\n')?.into()))
+    }
+
     /// A message that this node was removed from its cluster, with what to do. None if there is no such marker file.
     pub fn removal_notice(&self) -> Option<String> {
         let directory = quoted(&self.0.to_string_lossy());
+        if let Some(copy) = self.replacement() {
+            let copy = quoted(&copy.0.to_string_lossy());
+            return Some(format!(
+                "{directory} was replaced by its copy, so it does not start. Its data is out of date. The database is \
+                 in {copy}"
+            ));
+        }
         self.removal_marker_path().exists().then(|| {
             format!(
                 "the node in {directory} was removed from its cluster, so it does not start. Its data is out of date. \
@@ -264,37 +294,6 @@ impl EnrolmentDirectory {
     pub(crate) fn write_configuration(&self, text: &str) -> Result<()> {
         replace_file(&self.configuration(), &format!("{CONFIG_HEADER_COMMENT}{text}"), 0o600)
     }
-}
-
-/// Refuses to run as root in the directory of a service, whose user could not read the files that root leaves there.
-pub(crate) fn refuse_root_in_service_directory(directory: &Path) -> Result<()> {
-    let home = EnrolmentDirectory::new(directory)?;
-    let owner = directory.metadata().map_or(0, |directory| directory.uid());
-    if owner == 0
-        || !rustix::process::geteuid().is_root()
-        || std::env::var_os("NOTIFY_SOCKET").is_some()
-    {
-        return Ok(());
-    }
-    let owner = user_name(owner);
-    let is_of_package =
-        owner.starts_with("packmaster") && Path::new("/run/systemd/system").exists();
-    let is_service =
-        if home.has_metadata() { home.service_record().exists() } else { is_of_package };
-    if !is_service {
-        return Ok(());
-    }
-    let arguments = partition_arguments(&[]).1.join(" ");
-    let command =
-        format!("runuser -u {} -- {} {arguments}", quoted(&owner), sudo::program_path_for_sudo());
-    refuse(format!(
-        "{} belongs to a service of the user {owner}, who could not read the files that root writes there. {}",
-        directory.display(),
-        next_step::run(
-            command,
-            "Start the service with systemctl, or run this command as that user"
-        )
-    ))
 }
 
 /// Whether this user lacks the permission to read the file or directory, or to look for it.

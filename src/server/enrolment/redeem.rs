@@ -40,11 +40,17 @@ pub fn is_invitees_directory(home: &EnrolmentDirectory, token: &Token) -> bool {
 
 /// Redeems a token with a new key, since an existing key may be revoked. The old key stays until that has succeeded.
 pub fn redeem(home: &EnrolmentDirectory, token: &Token) -> Result<()> {
+    redeem_for_address(home, token, String::new())
+}
+
+/// Like [`redeem`], for a node that will have this peer address. If another member has it, the token stays unused.
+pub fn redeem_for_address(home: &EnrolmentDirectory, token: &Token, peer: String) -> Result<()> {
     check_directory_fits_token(home, token)?;
     let invitation = sha256_hex(&token.secret);
     let pending = home.tls().join(format!("pending-{}", &invitation[..16]));
     let public_key = ensure_key_pair(&pending)?;
-    let redeem = Redeem { secret: token.secret.clone(), public_key: public_key.clone().into() };
+    let redeem =
+        Redeem { secret: token.secret.clone(), public_key: public_key.clone().into(), peer };
     let (reply, own) = request_certificate(token, redeem).inspect_err(|error| {
         // After a refusal this key is of no use. A directory that has nothing else is not left behind.
         if matches!(error, EnrolmentError::Refused(_)) && std::fs::remove_dir_all(&pending).is_ok()

@@ -24,7 +24,11 @@ fn invite(issuer: &Issuer, role: Role, status: &Status) -> (String, Token) {
 }
 
 fn redeem(issuer: &Issuer, token: &Token, key: Vec<u8>) -> Result<CertificateFields, String> {
-    let reply = issuer.redeem(&Redeem { secret: token.secret.clone(), public_key: key.into() });
+    let reply = issuer.redeem(&Redeem {
+        secret: token.secret.clone(),
+        public_key: key.into(),
+        ..Redeem::default()
+    });
     Ok(CertificateFields::parse(&reply.map_err(|error| error.to_string())?.certificate).unwrap())
 }
 

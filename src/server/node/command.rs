@@ -40,10 +40,10 @@ use super::server::{
 };
 use super::starting::StartupServer;
 use crate::config::{Config, ConfigError, HostConfigProblem, HostSystemFiles, Tls};
-use crate::enrolment::EnrolmentError;
-use crate::enrolment::home::{EnrolmentDirectory, refuse_root_in_service_directory};
+use crate::enrolment::home::EnrolmentDirectory;
 use crate::enrolment::issuer::Issuer;
 use crate::enrolment::original::explain_bind_error;
+use crate::enrolment::{EnrolmentError, copy};
 use crate::errln;
 use crate::net::activation::{ActivationError, SystemdListener};
 use crate::net::admission::IpAllowlistFilter;
@@ -51,6 +51,7 @@ use crate::net::certificate::CertificateWatch;
 use crate::net::sockets::{ShutdownReceiver, ShutdownSender};
 use crate::net::{ServeError, activation, bind, no_thread};
 use crate::node::recording::{RecordedCore, install_abort_on_panic_hook};
+use crate::root::{self, RootRefused};
 use crate::runtime::first_process::Pid1StartupSignals;
 use crate::runtime::last_signals::StopSignalsBeforeExec;
 use crate::runtime::reactor::InputSender;
@@ -93,6 +94,8 @@ pub(super) enum NodeError {
     Config(#[from] ConfigError),
     #[error("{0}")]
     Host(String),
+    #[error(transparent)]
+    Root(#[from] RootRefused),
     #[error("tls: {0}")]
     Security(#[from] SecurityError),
     #[error(transparent)]
@@ -185,8 +188,24 @@ pub fn run(args: Args) -> ExitCode {
 fn load_config_and_start_log(
     args: &Args,
 ) -> Result<(Vec<SystemdListener>, Logging, Config), NodeError> {
+    if let Some(home) = EnrolmentDirectory::of_configuration(&args.config) {
+        root::refuse_in_directory_of_user(home.path())?;
+        copy::settle(&home, &[])?;
+        if let Some(original) = copy::original_of_running(&home) {
+            errln!(
+                "warning: {}, so it writes no archive and serves no proxies.\n{}",
+                copy::notice(&home, &original),
+                copy::answer_commands(&home)
+            );
+        } else if let Some(gone) = copy::missing_originals(&home).first() {
+            errln!(
+                "note: {}, which is gone. So this node has its archive and its proxies.",
+                copy::notice(&home, gone)
+            );
+        }
+    }
     let config = Config::load(&args.config, &args.overrides)?;
-    refuse_root_in_service_directory(&config.data)?;
+    root::refuse_in_directory_of_user(&config.data)?;
     let passed = activation::take_systemd_listeners()?;
     let has_console = EnrolmentDirectory::from_node_config(&config).is_some();
     let logging = telemetry::log::start_with_console(&config.log, &config.me().name, has_console)?;
@@ -334,6 +353,7 @@ fn run_core(
     let starting = StartupServer::start(&config, &guard, log)?;
     let formation = lasting.runtime.block_on(resolve_membership(&mut config, &guard, log))?;
     let open = config.peer_port_is_open(&host).then(|| (config.node, config.listen.peer.clone()));
+    crate::config::memory::log_limit(&config.limits, log);
     limits::fit_to_open_files(&mut config.limits, &config.listeners, log);
     let limits = LimitHitCounters::new(&config.limits, log.clone());
     let admission = Arc::new(IpAllowlistFilter::new(&config.listen.allow, log.clone()));
@@ -353,6 +373,7 @@ fn run_core(
     let enrolment = EnrolmentService::new_if_enrolled(&config, &guard, log)?;
     let handlers = AdminHandlers { enrolment, salvage: salvage.clone(), telemetry };
     let (pages, _stop_handlers) = handlers.into_start_callback(&config, &prepared, to_core, log);
+    let home = EnrolmentDirectory::from_node_config(&config);
     let parts = NodeResources {
         config: Arc::new(config),
         limits,
@@ -375,7 +396,9 @@ fn run_core(
     drop(starting);
     let exit = serve(parts, &mut recorded_core, inlet, &lasting.runtime)?;
     save_exit_files(&exit, &mut recorded_core, tables, &*prepared.disk, log);
-    if salvage.has_stored_decision() && !exit.failed {
+    let has_order =
+        salvage.has_stored_decision() || home.as_ref().is_some_and(copy::is_new_database_ordered);
+    if has_order && !exit.failed {
         return Ok(NodeExitOutcome { again: true, ..exit });
     }
     if exit.again && exit.is_durable {
@@ -476,12 +499,13 @@ impl AdminHandlers {
         let (stop_background, background_ends) = oneshot::channel();
         let disk = prepared.disk.clone();
         let directory = config.data.clone();
+        let own_node = archiver::OwnNode::new(config);
         let log = log.clone();
         let pages: Pages = Box::new(move |gateway| {
             gateway.set_monitor(monitor.clone());
             gateway.set_salvage_handler(salvage);
             gateway.set_restore_handler(RestoreHandler::new(&directory, disk.clone()));
-            archiver::start(gateway.clone(), &directory, disk, log);
+            archiver::start(gateway.clone(), own_node, disk, log);
             if let Some(enrolment) = enrolment {
                 gateway.set_enrolment_service(enrolment.clone());
                 let duties = Box::pin(run_background(enrolment, gateway.clone(), to_core));

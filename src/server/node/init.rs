@@ -14,6 +14,7 @@ use super::server::runtime;
 use crate::config::{Config, Log};
 use crate::disk::posix::PosixDisk;
 use crate::outln;
+use crate::root;
 use crate::runtime::run_loop::Clock;
 use crate::system::print_error_and_fail;
 use crate::telemetry;
@@ -64,6 +65,7 @@ pub fn import_database_file(config: &Config) -> Result<()> {
 }
 
 fn create_one_node_cluster(config: &Config) -> Result<()> {
+    root::refuse_in_directory_of_user(&config.data)?;
     ensure!(
         config.join.is_some(),
         "this configuration has a list of members, so the cluster is created as soon as all of them run: start them \

@@ -79,6 +79,7 @@ impl StartupServer {
         runtime.spawn(report_startup_progress(bar.clone(), has_lines, log.clone()));
         let starting =
             StartupServer { runtime: Some(runtime), config: config.clone(), progress_bar: bar };
+        starting.answer_on(|| host_socket::bind_abstract(config).ok()?);
         if !host_socket::ctl_socket_path(config).starts_with(&config.data) {
             starting.listen_on_ctl_socket();
         }
@@ -94,11 +95,15 @@ impl StartupServer {
     }
 
     fn listen_on_ctl_socket(&self) {
+        let quiet = Logger::root(slog::Discard, slog::o!());
+        self.answer_on(|| host_socket::bind_file(&self.config, None, &quiet).ok()?);
+    }
+
+    fn answer_on(&self, bind: impl FnOnce() -> Option<host_socket::HostListener>) {
         let Some(runtime) = &self.runtime else { return };
         let _inside = runtime.enter();
         let cluster = self.config.cluster.clone();
-        let quiet = Logger::root(slog::Discard, slog::o!());
-        let Ok(Some(socket)) = host_socket::bind(&self.config, None, &quiet) else { return };
+        let Some(socket) = bind() else { return };
         runtime.spawn(async move {
             loop {
                 let Ok(stream) = socket.accept().await else {

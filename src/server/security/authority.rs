@@ -1,6 +1,7 @@
 //! A small certificate authority (CA) for one cluster: a directory with its certificate and key, and one subdirectory
 //! for each member and administrator. Such a subdirectory is self-contained, and is copied to the host of its owner.
 
+use crate::root::give_to_owner;
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::ErrorKind::{InvalidInput, NotFound, Unsupported};
 use std::io::Write;
@@ -205,6 +206,7 @@ fn host_alt_name(text: &str) -> Result<SanType> {
 
 pub(super) fn create_private_directory(path: &Path) -> Result<()> {
     let made = DirBuilder::new().recursive(true).mode(0o700).create(path);
+    give_to_owner(path);
     made.map_err(|source| SecurityError::Write { path: path.to_owned(), source })
 }
 
@@ -214,6 +216,7 @@ fn write_new_file(path: &Path, text: &str, mode: u32) -> Result<()> {
 
 fn write_and_sync(options: &OpenOptions, path: &Path, text: &str) -> Result<()> {
     let written = options.open(path).and_then(|mut file: File| {
+        give_to_owner(path);
         file.write_all(text.as_bytes())?;
         file.sync_all()
     });

@@ -24,6 +24,11 @@ pub(crate) fn is_ca_mismatch(error: &io::Error) -> bool {
     }
 }
 
+pub(crate) fn is_refused_as_revoked(error: &io::Error) -> bool {
+    let cause = error.get_ref().and_then(|inner| inner.downcast_ref());
+    matches!(cause, Some(Error::AlertReceived(Alert::CertificateRevoked)))
+}
+
 /// The cause of a failed handshake, as nodes report it to each other.
 pub(crate) fn handshake_failure_kind(error: &io::Error) -> OddityKind {
     match error.get_ref().and_then(|inner| inner.downcast_ref()) {

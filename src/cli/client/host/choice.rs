@@ -5,12 +5,14 @@
 //! 3. An ended directory gives way to one that has not ended, except when its service is to be removed.
 //! 4. A command for one node or proxy refuses if several fit, whether or not they run.
 //! 5. A command for the cluster asks any of its nodes on this host. Of several clusters here, it takes the only one
-//!    that runs. Of several elsewhere, it takes that of the package's service, while that runs. Otherwise it refuses.
+//!    that runs, unless a twin of that node has run here too. Of several elsewhere, it takes that of the package's
+//!    service, while that runs and has no twin. Otherwise it refuses.
 //! 6. The default ports, which a playground has, are tried only if no other node can be meant, or can answer there.
+//! 7. The process of another container is never meant.
 
 use packmaster_server::security::Role;
 
-use super::inventory::{Distance, Entry, SYSTEM_SOCKET, State};
+use super::inventory::{Distance, Entry, SYSTEM_SOCKET, Standing, State};
 
 /// What a command looks for.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -39,6 +41,15 @@ pub(crate) enum Choice {
 }
 
 pub(crate) fn choose(all: &[Entry], purpose: Purpose) -> Choice {
+    match choose_among_own(&only(all, |entry| entry.distance != Distance::Foreign), purpose) {
+        Choice::DefaultPorts(reasons) if all.iter().any(|entry| entry.socket.is_some()) => {
+            Choice::Nothing(reasons)
+        }
+        choice => choice,
+    }
+}
+
+fn choose_among_own(all: &[Entry], purpose: Purpose) -> Choice {
     let nearest = only(all, |entry| all.iter().all(|other| entry.distance <= other.distance));
     let is_proxy = |entry: &Entry| entry.role == Some(Role::Proxy) && entry.home.is_some();
     let is_live_node = |entry: &Entry| entry.is_node() && entry.is_current();
@@ -61,10 +72,19 @@ pub(crate) fn choose(all: &[Entry], purpose: Purpose) -> Choice {
 }
 
 fn choose_cluster(all: &[Entry], nearest: Vec<Entry>, nodes: &[Entry]) -> Choice {
-    let nodes = prefer(nodes, |node| match node.distance {
+    let is_first = |node: &Entry| match node.distance {
         Distance::Here => node.socket.is_some(),
         _ => nearest[0].distance != Distance::Here && node.socket.as_deref() == Some(SYSTEM_SOCKET),
-    });
+    };
+    // A spare copy that lies beside its original does not stop the commands there.
+    let is_spare = |node: &Entry| {
+        node.distance == Distance::Here
+            && (node.standing == Standing::Displaced || node.state == State::ByHand)
+    };
+    let is_rival = |node: &Entry| {
+        !is_spare(node) && nodes.iter().any(|twin| is_first(twin) && twin.is_twin_of(node))
+    };
+    let nodes = prefer(nodes, |node| is_first(node) || is_rival(node));
     let asked = meant(all, &nodes, |entry| entry.socket.is_some());
     let is_service = |entry: &Entry| entry.has_service && entry.is_node() && entry.is_current();
     let is_hint = |entry: &Entry| {

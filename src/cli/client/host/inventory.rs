@@ -3,14 +3,16 @@
 use std::path::{Path, PathBuf};
 
 use packmaster_core::datadir::identity;
-use packmaster_server::disk::posix::PosixDisk;
-use packmaster_server::enrolment::findable;
+use packmaster_server::enrolment::copy;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
-use packmaster_server::node::datadir::import_mark::directories_marked_in;
+use packmaster_server::node::datadir::markers::{Marked, marked_in, original_behind_link};
 use packmaster_server::security::Role;
+use packmaster_server::system::{is_same_file, parent};
 
+use super::kinship;
+use crate::client::greeting;
+use crate::client::process::{self, Listener};
 use crate::client::units::{self, SystemdUnit};
-use crate::client::{greeting, process};
 
 /// The socket of the package's service (see `peers::host_socket`).
 pub(super) const SYSTEM_SOCKET: &str = "/run/packmaster/ctl.sock";
@@ -19,7 +21,7 @@ const PACKAGED: [&str; 2] = ["/var/lib/packmaster", "/var/lib/packmaster-proxy"]
 /// A node, a proxy, or the certificate of an administrator.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Entry {
-    /// `None` for a process that has no directory, or hides it from this user.
+    /// `None` for a process that has no directory, or none that this command can find.
     pub home: Option<EnrolmentDirectory>,
     /// `None` if nothing shows the role. That counts as a node.
     pub role: Option<Role>,
@@ -27,6 +29,14 @@ pub(crate) struct Entry {
     pub distance: Distance,
     /// The same number for all entries that are known to belong to one cluster.
     pub cluster: usize,
+    /// The same number for a cluster and all copies of its directories.
+    pub family: usize,
+    pub node_id: Option<u64>,
+    pub standing: Standing,
+    /// For a marker file that was copied without its database: the original's data directory.
+    pub marked_original: Option<PathBuf>,
+    /// The socket by which the process was found.
+    pub listener: Option<Listener>,
     /// Where a running node listens for `ctl`.
     pub socket: Option<String>,
     pub pid: Option<rustix::process::Pid>,
@@ -54,6 +64,18 @@ pub(crate) enum Distance {
     Host,
     /// It is only left over in a directory of the packages.
     Unused,
+    /// It runs in another container, which shares only the network.
+    Foreign,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) enum Standing {
+    #[default]
+    Settled,
+    /// The directory was moved or copied, and has not run in this place.
+    Displaced,
+    /// It has started as a copy, and its original exists.
+    Copy,
 }
 
 impl Entry {
@@ -65,8 +87,17 @@ impl Entry {
         self.state != State::Ended
     }
 
+    /// None for a copy, which may still name the file of its original.
     pub fn imported_file(&self) -> Option<PathBuf> {
-        Some(self.home.as_ref()?.metadata().ok()?.original?.path)
+        let home = self.home.as_ref().filter(|_| self.standing == Standing::Settled)?;
+        Some(home.metadata().ok()?.original?.path)
+    }
+
+    /// Whether these are two entries with the same node's identity.
+    pub(super) fn is_twin_of(&self, other: &Entry) -> bool {
+        let is_same_node =
+            self.family == other.family && self.node_id.is_some() && self.node_id == other.node_id;
+        is_same_node && !std::ptr::eq(self, other)
     }
 
     pub(super) fn is_in(&self, home: &EnrolmentDirectory) -> bool {
@@ -75,8 +106,7 @@ impl Entry {
 
     /// A node that is configured by hand, or runs in another network namespace, has only the socket in its directory.
     pub(super) fn address(&self) -> Option<String> {
-        let inside = || Some(format!("{}/ctl.sock", self.home.as_ref()?.path().display()));
-        self.socket.clone().or_else(inside)
+        self.socket.clone().or_else(|| self.home.as_ref().and_then(process::socket_inside))
     }
 
     pub(super) fn read(home: EnrolmentDirectory) -> Entry {
@@ -94,61 +124,133 @@ impl Entry {
 /// The inventory as seen from the `named` directories, or without any from the working directory.
 pub(crate) fn inventory(named: &[PathBuf]) -> Vec<Entry> {
     let mut all = processes_and_services();
+    let in_use = Vec::from_iter(all.iter().filter_map(|entry| entry.home.clone()));
     let here = std::env::current_dir().ok().filter(|_| named.is_empty());
-    let marked = Vec::from_iter(here.iter().flat_map(|here| directories_marked_in(here)));
-    let inside = here.iter().flat_map(std::fs::read_dir).flatten().flatten();
-    let around = here.iter().flat_map(|here| here.ancestors().map(Path::to_owned));
-    let near = inside.map(|entry| entry.path()).chain(around).chain([named, &marked].concat());
-    let near = near.filter(|path| !path.is_file()).map(|path| (path, Distance::Here));
+    if let Some(here) = &here {
+        add_surroundings(&mut all, here);
+    }
+    for home in named.iter().flat_map(|path| EnrolmentDirectory::new(path)) {
+        entry_of(&mut all, home, Distance::Here);
+    }
     let is_service_by_hand = Path::new("/etc/packmaster/packmaster.toml").exists();
     let far = if is_service_by_hand { Distance::Host } else { Distance::Unused };
-    let above =
-        here.iter().flat_map(|here| here.ancestors().skip(1)).flat_map(directories_marked_in);
-    let above = above.map(|path| (path, Distance::Host)).filter(|(path, _)| path.exists());
-    for (path, distance) in near.chain(above).chain(PACKAGED.map(|path| (path.into(), far))) {
-        let Ok(home) = EnrolmentDirectory::new(&path) else { continue };
-        let known_count = all.len();
-        let state = entry_of(&mut all, home, distance).state;
-        // Without a process or unit, only a marker or its name shows that such a directory is ours.
-        let is_named = path.extension().is_some_and(|end| end == "packmaster" || end == "proxy");
-        let is_ours = is_named || marked.contains(&path);
-        if matches!(state, State::Unreadable | State::Missing) && !is_ours {
-            all.truncate(known_count);
-        }
-    }
+    PACKAGED.iter().for_each(|path| add_if_ours(&mut all, path.as_ref(), far));
+    note_copies(&mut all, &in_use);
     for entry in &mut all {
-        let place = entry.imported_file().and_then(|file| file.parent()?.canonicalize().ok());
-        if here.is_some() && place == here {
+        if here
+            .as_ref()
+            .zip(entry.imported_file())
+            .is_some_and(|(here, file)| is_same_file(parent(&file), here))
+        {
             entry.distance = Distance::Here;
         }
         let unit = entry.home.as_ref().and_then(SystemdUnit::find_for_directory);
         entry.has_service = unit.is_some();
         entry.role = entry.role.or_else(|| unit?.runs_proxy().then_some(Role::Proxy));
-        let is_open = |path: &String| entry.socket.is_some() || findable::connect(path).is_ok();
-        entry.socket = entry.address().filter(is_open);
+    }
+    kinship::number_clusters(&mut all);
+    if let Some(here) = &here {
+        prefer_twins_in_place(&mut all, here);
     }
     all.sort_by_key(|entry| entry.distance);
-    number_clusters(&mut all);
     all
+}
+
+fn add_surroundings(all: &mut Vec<Entry>, here: &Path) {
+    let inside = std::fs::read_dir(here).into_iter().flatten().flatten().map(|entry| entry.path());
+    let inside = inside.filter(|path| original_behind_link(path).is_none());
+    for path in inside.chain(here.ancestors().map(Path::to_owned)).filter(|path| !path.is_file()) {
+        add_if_ours(all, &path, Distance::Here);
+    }
+    for place in here.ancestors() {
+        let distance = if place == here { Distance::Here } else { Distance::Host };
+        for marked in marked_in(place) {
+            match marked {
+                Marked::Own(path) if place == here => {
+                    EnrolmentDirectory::new(&path)
+                        .into_iter()
+                        .for_each(|home| _ = entry_of(all, home, distance));
+                }
+                Marked::Own(path) if path.exists() => add_if_ours(all, &path, distance),
+                Marked::Own(_) => {}
+                // Also below a copied site, no command may fall back to the original.
+                Marked::OfOriginal(path) => all.push(Entry {
+                    state: State::Ended,
+                    distance: Distance::Here,
+                    marked_original: Some(path),
+                    ..Entry::default()
+                }),
+            }
+        }
+    }
+}
+
+/// Without a process, a unit or a marker, only its files or its name show that a directory is ours.
+fn add_if_ours(all: &mut Vec<Entry>, path: &Path, distance: Distance) {
+    let Ok(home) = EnrolmentDirectory::new(path) else { return };
+    let known_count = all.len();
+    let entry = entry_of(all, home, distance);
+    let is_named = path.extension().is_some_and(|end| end == "packmaster" || end == "proxy");
+    if matches!(entry.state, State::Unreadable | State::Missing) && !is_named {
+        all.truncate(known_count);
+    }
+}
+
+/// Sets `standing`. The original of a copy that has run is added, so that the copy is not the host's only node.
+fn note_copies(all: &mut Vec<Entry>, in_use: &[EnrolmentDirectory]) {
+    for index in 0..all.len() {
+        let Some(home) = all[index].home.clone() else { continue };
+        if copy::former_place(&home).is_some() {
+            // A running node may be in a container, where its directory has that other path.
+            if all[index].socket.is_none() && all[index].listener.is_none() {
+                all[index].standing = Standing::Displaced;
+            }
+            continue;
+        }
+        for original in copy::originals_of(&home, in_use) {
+            all[index].standing = Standing::Copy;
+            entry_of(all, original, Distance::Host);
+        }
+    }
+}
+
+/// A copy that has run under 0.6.0 names the file of its original, and has left a marker beside that file.
+fn prefer_twins_in_place(all: &mut [Entry], here: &Path) {
+    let is_in_place = |entry: &Entry| {
+        let path = entry.home.as_ref().and_then(|home| home.path().canonicalize().ok());
+        path.is_some_and(|path| path.starts_with(here) || here.starts_with(path))
+    };
+    for index in 0..all.len() {
+        let entry = &all[index];
+        let is_meant = |twin: &Entry| {
+            twin.is_current() && twin.standing == Standing::Settled && is_in_place(twin)
+        };
+        if !is_in_place(entry) && all.iter().any(|other| other.is_twin_of(entry) && is_meant(other))
+        {
+            all[index].distance = entry.distance.max(Distance::Host);
+        }
+    }
 }
 
 /// The directories, sockets and processes with which the inventory of every place begins.
 pub(crate) fn processes_and_services() -> Vec<Entry> {
-    let listener = |role, address: String| {
-        let pid = process::pid_listening_at(&address);
-        let socket = (role == Role::Node).then_some(address);
-        let reported = || Some(super::ask(socket.as_ref()?, greeting::LOCAL_TIMEOUT)?.directory);
-        let entry = pid.and_then(process::directory_of).or_else(reported).map(Entry::read);
-        Entry { role: Some(role), pid, socket, ..entry.unwrap_or_default() }
-    };
-    let nodes = findable::list_nodes().into_iter().map(|node| listener(Role::Node, node.address));
-    let proxies = findable::list_sockets(packmaster_server::proxy::STATUS_SOCKET_PREFIX);
-    let proxies = proxies.into_iter().map(|socket| listener(Role::Proxy, socket));
-    let mut all = Vec::from_iter(nodes.chain(proxies));
+    let mut all: Vec<Entry> = Vec::new();
+    for entry in process::listeners().map(|(role, listener)| entry_of_process(role, listener)) {
+        // A second node listens for a moment, until it finds the directory locked.
+        if !entry.is_node()
+            || !entry.home.as_ref().is_some_and(|home| all.iter().any(|other| other.is_in(home)))
+        {
+            all.push(entry);
+        }
+    }
     if Path::new(SYSTEM_SOCKET).exists() {
-        let node = listener(Role::Node, SYSTEM_SOCKET.to_owned());
-        all.retain(|other| node.pid.is_none() || other.pid != node.pid);
-        all.push(node);
+        let address = SYSTEM_SOCKET.to_owned();
+        let listener = Listener::at(address.clone()).unwrap_or(Listener { address, pid: None });
+        match all.iter_mut().find(|other| other.pid.is_some() && other.pid == listener.pid) {
+            Some(same) => same.socket = Some(listener.address),
+            None => all
+                .push(Entry { distance: Distance::Host, ..entry_of_process(Role::Node, listener) }),
+        }
     }
     for unit in units::installed() {
         entry_of(&mut all, unit.node_dir, Distance::Host);
@@ -156,38 +258,44 @@ pub(crate) fn processes_and_services() -> Vec<Entry> {
     all
 }
 
+fn entry_of_process(role: Role, listener: Listener) -> Entry {
+    let pid = listener.pid;
+    let socket = (role == Role::Node).then(|| listener.address.clone());
+    let reported = || Some(super::ask(socket.as_ref()?, greeting::LOCAL_TIMEOUT)?.directory);
+    let home = pid
+        .and_then(process::directory_of)
+        .or_else(reported)
+        .filter(|hint| listener.confirms(hint));
+    let distance = if home.is_none() && pid.is_none() { Distance::Foreign } else { Distance::Host };
+    let entry = home.map(Entry::read).unwrap_or_default();
+    Entry { role: Some(role), pid, socket, distance, listener: Some(listener), ..entry }
+}
+
 /// Finds or adds the entry of a directory, and brings it within `distance`.
-fn entry_of(all: &mut Vec<Entry>, home: EnrolmentDirectory, distance: Distance) -> &Entry {
-    let index = all.iter().position(|entry| entry.is_in(&home)).unwrap_or(all.len());
-    all.extend((index == all.len()).then(|| Entry { distance, ..Entry::read(home) }));
-    all[index].distance = distance.min(all[index].distance);
-    &all[index]
-}
-
-/// Two clusters may have the same name, so the CA or the cluster id decides. A node that is configured by hand shows
-/// only the name until it answers.
-fn number_clusters(all: &mut [Entry]) {
-    let ids = Vec::from_iter(all.iter().map(|entry| (all.len() > 1).then(|| cluster_id(entry))?));
-    let name = |entry: &Entry| {
-        let home = entry.home.as_ref().filter(|_| entry.state == State::ByHand)?;
-        Some(identity::read_cluster_and_node(&PosixDisk::read_only(home.path())).ok()??.0)
+pub(super) fn entry_of(
+    all: &mut Vec<Entry>,
+    home: EnrolmentDirectory,
+    distance: Distance,
+) -> &Entry {
+    let inside = Listener::inside(&home);
+    let pid_inside = inside.as_ref().and_then(|listener| listener.pid);
+    let has_data = home.path().join(identity::NAME).exists();
+    let is_its_process = |entry: &Entry| {
+        entry.listener.as_ref().is_some_and(|listener| listener.has_mark_of(&home))
+            || has_data && pid_inside.is_some() && entry.pid == pid_inside
     };
-    for new in 0..all.len() {
-        let is_fellow = |old: &usize| match (&all[*old].home, &all[new].home) {
-            (Some(one), Some(other)) if one.shares_authority(other) => true,
-            _ if ids[*old].and(ids[new]).is_some() => ids[*old] == ids[new],
-            _ => name(&all[new]).is_some_and(|own| Some(own) == name(&all[*old])),
-        };
-        let merged = Vec::from_iter((0..new).filter(is_fellow).map(|old| all[old].cluster));
-        let fellows = all[..new].iter_mut().filter(|entry| merged.contains(&entry.cluster));
-        fellows.for_each(|entry| entry.cluster = new);
-        all[new].cluster = new;
+    let known = all
+        .iter()
+        .position(is_its_process)
+        .or_else(|| all.iter().position(|entry| entry.is_in(&home)));
+    let index = known.unwrap_or(all.len());
+    all.extend(known.is_none().then(|| Entry { distance, ..Entry::default() }));
+    let entry = &mut all[index];
+    if !entry.is_in(&home) {
+        let Entry { home, role, state, .. } = Entry::read(home);
+        *entry = Entry { home, role: entry.role.or(role), state, ..entry.clone() };
     }
-}
-
-/// The first bytes of the id, as a running node tells them even to users without a role, or as an invitation had them.
-fn cluster_id(entry: &Entry) -> Option<u64> {
-    let hello = entry.socket.as_deref().and_then(greeting::fetch_local_hello);
-    let saved = || u64::from_str_radix(&entry.home.as_ref()?.metadata().ok()?.cluster_id, 16).ok();
-    hello.and_then(|hello| Some(u64::from_be_bytes(*hello.origin.first_chunk()?))).or_else(saved)
+    entry.socket = entry.socket.take().or(inside.map(|listener| listener.address));
+    entry.distance = distance.min(entry.distance);
+    entry
 }

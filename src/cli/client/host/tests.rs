@@ -47,6 +47,7 @@ fn random_host(seed: u64) -> Vec<Entry> {
             socket: listens.then_some(socket),
             pid: Pid::from_raw(number),
             has_service: is_used && random.bool(),
+            ..Entry::default()
         });
     }
     host
@@ -199,5 +200,35 @@ fn the_checker_notices_planted_faults() {
     ];
     for (rule, chooser) in faults {
         assert!(violations(chooser).any(|violation| violation.starts_with(rule)), "{rule}");
+    }
+}
+
+/// Adds a twin of the first entry, and the process of another container.
+fn with_twin_and_foreigner(mut host: Vec<Entry>) -> Vec<Entry> {
+    host[0].node_id = Some(1);
+    let running = |number: i32, distance| Entry {
+        distance,
+        cluster: number as usize,
+        socket: Some(format!("@{number}")),
+        pid: Pid::from_raw(number),
+        ..host[0].clone()
+    };
+    let added = [running(10, host[0].distance), running(11, Distance::Foreign)];
+    host.extend(added);
+    host
+}
+
+/// `enrolment/random_hosts.rs` in the tests with processes checks the inventory of such hosts too.
+#[test]
+fn neither_a_twin_nor_another_container_stands_in_for_a_node() {
+    let is_node = |entry: &Entry| entry.role == Some(Role::Node) && entry.state == State::Complete;
+    for host in (0..SEED_COUNT).map(random_host).filter(|host| host.first().is_some_and(is_node)) {
+        let host = with_twin_and_foreigner(host);
+        for purpose in FOR_ONE.into_iter().chain([Purpose::Cluster]) {
+            let found = ids(&targets(choose(&host, purpose)));
+            assert!(!found.contains(&10) && !found.contains(&11), "{purpose:?}: {host:#?}");
+            let alone = choose(&host[host.len() - 1..], purpose);
+            assert!(matches!(&alone, Nothing(reasons) if reasons.is_empty()), "{alone:?}");
+        }
     }
 }

@@ -10,7 +10,7 @@ use packmaster_proto::entry::{self, Invite, List, Order};
 use packmaster_server::enrolment::issuer::NewInvitation;
 use packmaster_server::enrolment::ledger::InvitationRow;
 use packmaster_server::enrolment::token::certified_role;
-use packmaster_server::errln;
+use packmaster_server::{errln, terminal};
 use serde_json::Value;
 
 use crate::client::{Client, Failure, refused};
@@ -132,6 +132,18 @@ pub(in crate::ctl) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Fai
     let text = format!("packmaster join {token}");
     json["command"] = text.clone().into();
     Ok(CtlOutput { text, json, exit_code: 0 })
+}
+
+/// A token is not stored, so its invitation would only block the name.
+pub(in crate::ctl) fn withdraw_if_not_printed(
+    client: &Client,
+    answer: &CtlOutput,
+) -> Result<(), Failure> {
+    let Some((why, name)) = terminal::output_error().zip(answer.json["name"].as_str()) else {
+        return Ok(());
+    };
+    send_order_of_kind(client, Kind::Withdraw(name.to_owned()))?;
+    Err(refused(format!("the invitation is withdrawn, since the output cannot be written: {why}")))
 }
 
 fn list_invitations(client: &Client) -> Result<CtlOutput, Failure> {

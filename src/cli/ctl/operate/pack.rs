@@ -3,7 +3,9 @@
 use std::time::{Duration, Instant};
 
 use indicatif::ProgressBar;
-use packmaster_core::admin::model::sentences::{parse_pack_step_durations, without_pack_id};
+use packmaster_core::admin::model::sentences::{
+    parse_pack_step_durations, without_pack_id, without_pack_sizes,
+};
 use packmaster_core::admin::model::{PackStatus, Status, StatusReport, Verdict};
 use packmaster_core::admin::render;
 use packmaster_core::admin::render::{bytes, milliseconds};
@@ -219,15 +221,17 @@ impl PackProgressWatcher {
         let generation = now.generation_number();
         let waited_ms = fetch_client_wait_ms(client, now.epoch);
         let mut text = format!(
-            "generation {generation} is current (epoch {}): the file was {} and is {}",
+            "generation {generation} is current (epoch {}): the data file was {} and is now {}",
             now.epoch,
             bytes(old),
             bytes(new)
         );
         let how = fetch_step_durations_text(client);
-        text.extend(how.as_ref().map(|how| format!("; {how}")));
+        text.extend(
+            how.as_ref().map(|how| format!("\ntime for each step: {}", without_pack_sizes(how))),
+        );
         let waited = waited_ms.map(milliseconds);
-        text.extend(waited.map(|waited| format!("; clients waited {waited} for the switch")));
+        text.extend(waited.map(|waited| format!("\nclients waited {waited} for the switch")));
         let json = serde_json::json!({
             "outcome": "done", "message": text, "generation": generation, "epoch": now.epoch,
             "file_bytes_before": old, "file_bytes": new, "clients_waited_ms": waited_ms, "how": how
@@ -393,8 +397,8 @@ mod tests {
         let answer = wait(vec![view(1, 7, 10), packing(11), packing(12), opened]).unwrap();
         assert_eq!(
             answer.text,
-            "generation 2 is current (epoch 8): the file was 3.0 KiB and is 1.5 KiB; clients waited 12.0 ms for the \
-             switch"
+            "generation 2 is current (epoch 8): the data file was 3.0 KiB and is now 1.5 KiB\n\
+             clients waited 12.0 ms for the switch"
         );
     }
 

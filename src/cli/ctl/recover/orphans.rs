@@ -4,6 +4,7 @@
 //! file: the database as that node had it. Like every copy, that file is verified by its hash chain.
 
 use std::fmt::Write;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -14,6 +15,7 @@ use packmaster_core::datadir::orphans::{HEADER_BYTES_MAX, ORPHANS_DIRECTORY, Orp
 use packmaster_core::next_step;
 use packmaster_core::replica::{FileOffer, Options, ReplicaError, Source, SourceError};
 use packmaster_core::shelf::{TransactionKind, parse, split_transactions};
+use packmaster_core::storage::task::FORKED;
 use packmaster_core::types::Chain;
 use packmaster_proto::admin::admin_request::Verb as Ask;
 use packmaster_proto::admin::{ListFiles, ReadFile, STALE_FILE};
@@ -101,6 +103,10 @@ impl OrphanFileOnNode {
         self.file_path.strip_prefix(ORPHANS_DIRECTORY).unwrap_or(&self.file_path)
     }
 
+    fn is_forked_file(&self) -> bool {
+        self.file_name().contains(&format!("-{FORKED}-"))
+    }
+
     fn fetch_bytes(&self, client: &Client, offset: u64, len: u32) -> Result<Vec<u8>, Failure> {
         let read = Ask::ReadFile(ReadFile { file: 0, offset, len, orphan: self.file_path.clone() });
         Ok(client.only(&self.node_address).look(read)?.data.into())
@@ -141,6 +147,9 @@ impl OrphanFileOnNode {
                 cut.generation,
                 cut.new_master_name
             ),
+            None if self.is_forked_file() => {
+                "a whole data file, with the commits that the node took alone".to_owned()
+            }
             None if kept.starts_with("rot-") => {
                 "damaged blocks as they were before the repair".to_owned()
             }
@@ -186,7 +195,7 @@ fn list_orphans(client: &Client) -> Result<CtlOutput, Failure> {
 }
 
 /// The file with this name, with its header. If several nodes have it, their copies are equal.
-fn find(client: &Client, name: &str) -> Result<(OrphanFileOnNode, OrphanFileHeader), Failure> {
+fn find(client: &Client, name: &str) -> Result<OrphanFileOnNode, Failure> {
     let wanted = name.strip_prefix(ORPHANS_DIRECTORY).unwrap_or(name);
     let (orphans, troubles) = fetch_all_orphans(client)?;
     let Some(orphan) = orphans.into_iter().find(|orphan| orphan.file_name() == wanted) else {
@@ -194,9 +203,23 @@ fn find(client: &Client, name: &str) -> Result<(OrphanFileOnNode, OrphanFileHead
         let next = next_step::ctl("orphans list", "To see what they have");
         return Err(refused(format!("no node has {wanted}{unreachable}\n{next}")));
     };
-    let mut orphan = orphan.with_header(client)?;
+    orphan.with_header(client)
+}
+
+/// Fails unless the file has transactions that were cut off.
+fn split_off_header(
+    mut orphan: OrphanFileOnNode,
+) -> Result<(OrphanFileOnNode, OrphanFileHeader), Failure> {
+    let wanted = orphan.file_name().to_owned();
     match orphan.header.take() {
         Some(cut) => Ok((orphan, cut)),
+        None if orphan.is_forked_file() => {
+            let export = format!("orphans export {} orphan.durus", quoted(&wanted));
+            Err(refused(next_step::ctl(
+                export,
+                format!("{wanted} is a whole data file. To get a copy"),
+            )))
+        }
         None => Err(Failure::Refused(format!(
             "{wanted} contains no transactions ({}): it is a file on {}, in its data directory under {}",
             orphan.describe_content(),
@@ -207,7 +230,7 @@ fn find(client: &Client, name: &str) -> Result<(OrphanFileOnNode, OrphanFileHead
 }
 
 fn show_orphan_transactions(client: &Client, name: &str) -> Result<CtlOutput, Failure> {
-    let (orphan, cut) = find(client, name)?;
+    let (orphan, cut) = split_off_header(find(client, name)?)?;
     let bytes = orphan.transactions(client, &cut)?;
     let mut text = String::new();
     let mut rows = Vec::new();
@@ -242,7 +265,11 @@ fn show_orphan_transactions(client: &Client, name: &str) -> Result<CtlOutput, Fa
 fn export_state_before_cut(client: &Client, name: &str, dest: &Path) -> Result<CtlOutput, Failure> {
     // The nodes are tried one after the other, and a bad destination must not look like the fault of each.
     check_new_file_path(dest).map_err(refused)?;
-    let (orphan, cut) = find(client, name)?;
+    let orphan = find(client, name)?;
+    if orphan.is_forked_file() {
+        return export_whole_file(client, &orphan, dest);
+    }
+    let (orphan, cut) = split_off_header(orphan)?;
     let tail = orphan.transactions(client, &cut)?;
     let mut troubles = Vec::new();
     // Every node that still has this generation has the same bytes before the cut.
@@ -255,12 +282,9 @@ fn export_state_before_cut(client: &Client, name: &str, dest: &Path) -> Result<C
             Ok(report) => {
                 let file = quoted(&dest.display().to_string());
                 let seq = cut.last_orphaned_seq;
-                let copy =
-                    next_step::ctl("backup today.durus", "To compare it with the present one");
-                let diff = format!("packmaster shelf diff {file} today.durus --objects");
-                let diff = next_step::run(diff, "Then");
+                let compare = advise_comparison(&file);
                 let text = format!(
-                    "{file}: the database as {} had it at seq {seq}, {} bytes. {copy}\n{diff}",
+                    "{file}: the database as {} had it at seq {seq}, {} bytes. {compare}",
                     orphan.node_name, report.len
                 );
                 let json = json!({"outcome": "done", "file": dest.display().to_string(), "seq": seq,
@@ -279,6 +303,44 @@ fn export_state_before_cut(client: &Client, name: &str, dest: &Path) -> Result<C
     )))
 }
 
+fn export_whole_file(
+    client: &Client,
+    orphan: &OrphanFileOnNode,
+    dest: &Path,
+) -> Result<CtlOutput, Failure> {
+    let file = quoted(&dest.display().to_string());
+    let failed = |error: std::io::Error| refused(format!("cannot write {file}: {error}"));
+    let unfinished = tempfile::NamedTempFile::new_in(dest.with_file_name(".")).map_err(failed)?;
+    let mut bytes = 0;
+    while bytes < orphan.length_bytes {
+        let part = orphan.fetch_bytes(client, bytes, READ_REQUEST_BYTES)?;
+        if part.is_empty() {
+            return Err(refused(format!(
+                "{} has become shorter while it was read",
+                orphan.file_path
+            )));
+        }
+        unfinished.as_file().write_all_at(&part, bytes).map_err(failed)?;
+        bytes += part.len() as u64;
+    }
+    unfinished.as_file().sync_all().map_err(failed)?;
+    unfinished.persist_noclobber(dest).map_err(|failure| failed(failure.error))?;
+    let compare = advise_comparison(&file);
+    let text =
+        format!("{file}: the database as {} had it, {bytes} bytes. {compare}", orphan.node_name);
+    let json = json!({"outcome": "done", "file": dest.display().to_string(), "bytes": bytes});
+    Ok(CtlOutput { text, json, exit_code: 0 })
+}
+
+fn advise_comparison(quoted_file: &str) -> String {
+    let copy = next_step::ctl("backup today.durus", "To compare it with the present one");
+    let diff = next_step::run(
+        format!("packmaster shelf diff {quoted_file} today.durus --objects"),
+        "Then",
+    );
+    format!("{copy}\n{diff}")
+}
+
 /// A node's file up to the cut, followed by the data that was cut off.
 struct OrphanedTailSource {
     remote_source: RemoteSource,
@@ -289,7 +351,7 @@ struct OrphanedTailSource {
 
 impl OrphanedTailSource {
     fn new(client: &Client, address: &str, cut: &OrphanFileHeader, tail: &[u8]) -> Result<Self> {
-        let mut remote_source = RemoteSource::connect_to_node(address, client.credentials())?;
+        let mut remote_source = RemoteSource::connect_as(&client.only(address), address)?;
         // The chain of the data that was cut off verifies the bytes before it, so no majority is needed.
         remote_source.allow_stale = true;
         let files = remote_source.files()?;

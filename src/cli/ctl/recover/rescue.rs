@@ -104,8 +104,7 @@ fn show_survivors(found: &SearchResult) -> Result<CtlOutput, Failure> {
             text += &format!("\n{name} has the most data. If a new cluster is created from it, ");
             text += &lost.describe();
             if !found.unreachable_members.is_empty() {
-                text += "\nMake sure that the missing nodes are gone: a node of version 0.2.0 also refuses connections \
-                    while it verifies its file at the start.";
+                text += "\nMake sure that the missing nodes are gone, and not only stopped, starting or cut off.";
             }
             let command = rescue_apply_command(remains, best, &lost);
             let step = match best.run_state {

@@ -73,7 +73,8 @@ pub(in crate::ctl) fn run(
     let time = rfc3339(undo.transaction_time_us);
     let done = if dry_run { "would be" } else { "is" };
     let line = |(oid, object): (&Oid, &ObjectBeforeAndAfter)| {
-        let effect = if object.record_before.is_some() { "as before" } else { "was new" };
+        let effect =
+            if object.record_before.is_some() { "back to its previous state" } else { "was new" };
         format!("oid {oid}, {}: {effect}", object.class())
     };
     let text = format!(

@@ -3,12 +3,14 @@
 use std::path::Path;
 
 use anyhow::{Context, Result, bail};
+use packmaster_server::enrolment::creation_mark::{self, CreationMarker};
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::errln;
-use packmaster_server::node::datadir::creation_mark::{self, CreationMarker};
+use packmaster_server::node::datadir::markers::{self, Marked};
 use packmaster_server::node::peers::former_members;
 
 use super::{has_database, quoted_path};
+use crate::client::host;
 use crate::tools::own_command_replacing;
 
 pub(super) const LOST_DISK_ADVICE: &str = "If the directory is lost and the cluster has other members, \
@@ -47,10 +49,13 @@ fn is_missing_or_empty(file: &Path) -> bool {
 }
 
 fn advice_for_earlier_database(file: &Path, marker: &CreationMarker) -> String {
-    let place =
-        format!("the database of {} is in {}", file.display(), marker.data_directory.display());
-    if has_database(&marker.data_directory) {
-        let option = format!("--data {}", quoted_path(&marker.data_directory));
+    let data = match markers::meaning(&marker.path, &marker.data_directory) {
+        Marked::Own(data) => data,
+        Marked::OfOriginal(original) => return host::copied_marker_notice(&original),
+    };
+    let place = format!("the database of {} is in {}", file.display(), data.display());
+    if has_database(&data) {
+        let option = format!("--data {}", quoted_path(&data));
         return format!("{place}. To serve it: {}", own_command_replacing(&["--data"], &option));
     }
     format!(

@@ -12,11 +12,13 @@ use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::enrolment::original::ImportedFileStamp;
 use packmaster_server::errln;
 use packmaster_server::node::datadir::import_mark::{EarlierImport, earlier_imports};
+use packmaster_server::node::datadir::markers::{self, Marked};
 use packmaster_server::node::datadir::prepare::FIRST;
 use packmaster_server::system::with_suffix;
 
 use super::empty::LOST_DISK_ADVICE;
 use super::{has_database, quoted_path};
+use crate::client::host;
 use crate::tools::{open_read_only, own_command_replacing};
 
 /// The `mv` command that renames the directory out of the way, and keeps its files.
@@ -34,7 +36,9 @@ pub(super) fn check_earlier_imports(
     is_deliberate: bool,
 ) -> Result<()> {
     for earlier in earlier_imports(file, home.map_or(file, EnrolmentDirectory::path)) {
-        let other = EnrolmentDirectory::new(&earlier.data_directory)?;
+        let (Marked::Own(data) | Marked::OfOriginal(data)) =
+            markers::meaning(&earlier.marker_path, &earlier.data_directory);
+        let other = EnrolmentDirectory::new(&data)?;
         if !earlier.is_unchanged && other.left().exists() {
             continue;
         }
@@ -44,7 +48,7 @@ pub(super) fn check_earlier_imports(
         let text = format!(
             "{} was imported into {}, and {} all commits since. {}",
             earlier.imported_file.display(),
-            earlier.data_directory.display(),
+            data.display(),
             if earlier.is_unchanged { "lacks" } else { "may lack" },
             where_current_data_is(&earlier, &other)
         );
@@ -67,6 +71,11 @@ pub(super) fn check_earlier_imports(
 fn where_current_data_is(earlier: &EarlierImport, home: &EnrolmentDirectory) -> String {
     if home.left().exists() {
         return "Those commits are in the file that `packmaster leave` has written.".to_owned();
+    }
+    if let Marked::OfOriginal(original) =
+        markers::meaning(&earlier.marker_path, &earlier.data_directory)
+    {
+        return format!("Also, {}", host::copied_marker_notice(&original));
     }
     if !has_database(home.path()) {
         return format!(

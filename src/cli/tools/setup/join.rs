@@ -8,12 +8,17 @@ use std::process::ExitCode;
 use anyhow::{Context, Result, anyhow, ensure};
 use packmaster_core::storage::task::FIRST;
 use packmaster_proto::entry::Token;
-use packmaster_server::config::{DURUS_PORT, OneOrMore, RawConfig, host_and_port};
+use packmaster_server::config::single::parse_listen_host;
+use packmaster_server::config::{
+    DURUS_PORT, OneOrMore, RawConfig, advertised_address, host_and_port,
+};
 use packmaster_server::enrolment::address::{
     self, HTTP_PLUS, LOOPBACK, PEER_PORT_OFFSET, format_host_port,
 };
 use packmaster_server::enrolment::home::EnrolmentDirectory;
-use packmaster_server::enrolment::redeem::{has_redeemed, is_invitees_directory, redeem};
+use packmaster_server::enrolment::redeem::{
+    has_redeemed, is_invitees_directory, redeem, redeem_for_address,
+};
 use packmaster_server::enrolment::token::{self, certified_role, role_name};
 use packmaster_server::runtime::systemd::own_unit_name;
 use packmaster_server::security::Role as Certified;
@@ -21,9 +26,9 @@ use packmaster_server::{errln, outln, proxy};
 
 use super::addresses::AddressOptions;
 use super::{
-    check_addresses, claim_to_start, directories_to_be_created, exit_code_advising_root,
-    exit_code_of, has_database, imported, quoted_path, refuse_if_node_was_removed,
-    remove_unused_new_dirs, service, write_node_config,
+    check_addresses, check_service_conflicts, claim_to_start, directories_to_be_created,
+    exit_code_advising_root, exit_code_of, has_database, imported, quoted_path,
+    refuse_if_node_was_removed, remove_unused_new_dirs, service, write_node_config,
 };
 use crate::client::host::{self, Purpose};
 use crate::client::units::SystemdUnit;
@@ -51,7 +56,7 @@ pub struct Args {
     #[arg(long, value_name = "HOST", value_parser = address::parse_advertised_host)]
     advertise: Option<String>,
     /// Host to listen on for Durus clients, which need no certificate [default: 127.0.0.1]
-    #[arg(long)]
+    #[arg(long, value_parser = parse_listen_host)]
     host: Option<String>,
     /// Port for Durus clients; the port for nodes is 1000 higher, and the port for the status pages 2000 higher. A
     /// single node that `serve` has created keeps those two [default: 2972, or the next free one]
@@ -136,7 +141,10 @@ fn directory_for_token(token: &Token, args: &Args) -> Result<EnrolmentDirectory>
         return Ok(EnrolmentDirectory::new(args.data.as_ref().unwrap_or(&usual))?);
     }
     let is_of_token = |home: &EnrolmentDirectory| is_invitees_directory(home, token);
-    let mut known = host::inventory(&[]).into_iter().filter_map(|entry| entry.home);
+    let mut known = host::inventory(&[])
+        .into_iter()
+        .filter(|entry| entry.standing != host::Standing::Copy)
+        .filter_map(|entry| entry.home);
     let earlier = known.find(|home| is_of_token(home) && home.removal_notice().is_none());
     let name = own_unit_name(&token.cluster, &token.name);
     if let Some(earlier) = earlier.or_else(|| service::unmounted_directory(&name)) {
@@ -159,6 +167,9 @@ fn set_up_and_start_proxy(
     }
     if args.service || SystemdUnit::find_for_directory(home).is_some() {
         claim_to_start(home, args.service)?;
+    } else {
+        check_service_conflicts(home, false)?;
+        super::settle(home)?;
     }
     proxy::set_up(home, token, &listen, args.http.as_deref())?;
     if args.service {
@@ -208,7 +219,8 @@ fn set_up_and_start_node(
         imported::refuse_stale_unserved_import(&original.path, home)?;
     }
     if let Some(token) = token.filter(|token| !has_redeemed(home, token)) {
-        redeem(home, token)?;
+        let peer = if is_new { planned_peer_address(token, args) } else { None };
+        redeem_for_address(home, token, peer.unwrap_or_default())?;
     }
     let raw = match token {
         Some(token) if is_new => RawConfig {
@@ -246,6 +258,16 @@ fn set_up_and_start_node(
     }
     outln!("To run it under systemd: packmaster service {}", quoted_path(home.path()));
     Err(home.exec("node", &[]).into())
+}
+
+/// The address at which the members will reach a new node. None if a later check refuses the options anyway.
+fn planned_peer_address(token: &Token, args: &Args) -> Option<String> {
+    let own_ip = token.addresses.iter().find_map(|inviter| address::own_ip_towards(inviter));
+    let advertise = own_ip.map(|ip| ip.to_string());
+    let raw = RawConfig { join: Some(Vec::new()), advertise, ..RawConfig::default() };
+    let raw = with_listen_addresses(raw, args).ok()?;
+    ensure_peer_port_is_free(&raw).ok()?;
+    advertised_address(raw.listen.peer.as_ref()?, raw.advertise.as_deref())
 }
 
 /// Refuses a peer port that is in use. The cluster would reach the other program there, and never admit this node.

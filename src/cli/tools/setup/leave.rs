@@ -12,22 +12,24 @@ use anyhow::{Context, Result, bail, ensure};
 use indicatif::HumanBytes;
 use packmaster_core::admin::model::NodeStatus;
 use packmaster_core::admin::model::words::NodeRole;
-use packmaster_core::admin::render::shell::quoted;
 use packmaster_core::datadir::rescue::known_state;
 use packmaster_core::storage::task::CURRENT;
 use packmaster_core::storage::view::FilePrefix;
 use packmaster_proto::admin::RemoveMember;
 use packmaster_proto::admin::admin_request::Verb;
-use packmaster_server::config::{RawConfig, host_and_port};
 use packmaster_server::disk::posix::PosixDisk;
+use packmaster_server::enrolment::copy;
+use packmaster_server::enrolment::creation_mark;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
-use packmaster_server::node::datadir::creation_mark;
 use packmaster_server::node::datadir::import_mark::earlier_imports;
 use packmaster_server::system::{user_name, with_suffix};
 use packmaster_server::{errln, outln};
 
 use super::leftovers::Leftovers;
-use super::{create_and_lock_directory, exit_code_advising_root, quoted_path, refuse_after_leave};
+use super::{
+    create_and_lock_directory, exit_code_advising_root, quoted_path, refuse_after_leave,
+    stock_server,
+};
 use crate::client::host::{self, Purpose, RunningNode};
 use crate::client::process;
 use crate::client::units::SystemdUnit;
@@ -67,9 +69,14 @@ fn dissolve_cluster_and_export(args: &Args) -> Result<()> {
             "{notice}\nTo end the cluster, run `packmaster leave` on the host of a remaining member"
         );
     }
-    if let Some(original) = host::original_of_copy(&home) {
-        let notice = host::copy_notice(&home, &original);
-        bail!("{notice}. To leave: packmaster leave --data {}", quoted_path(original.path()));
+    if let Some(original) =
+        host::originals_of(&home).first().filter(|_| copy::former_place(&home).is_some())
+    {
+        bail!(
+            "{}, and may lack commits. To end the original, run this command there.\n{}",
+            copy::notice(&home, original),
+            copy::answer_commands(&home)
+        );
     }
     let raw = home.read_node()?;
     let usual = || home.path().with_file_name(format!("{}-stock.durus", raw.cluster));
@@ -114,11 +121,10 @@ fn dissolve_cluster_and_export(args: &Args) -> Result<()> {
     if let Some(original) = original {
         creation_mark::remove_markers(&original.path, home.path());
     }
-    let address = stock_server_address_option(&raw).unwrap_or_default();
     outln!(
-        "The node has stopped. {} has {described}, and is verified. To serve it:\n  durus -s --file {}{address}",
+        "The node has stopped. {} has {described}, and is verified. To serve it:\n  {}",
         file.display(),
-        quoted_path(&file)
+        stock_server::command_with_notes(&file, &raw)
     );
     if !has_stock_owner {
         outln!(
@@ -145,18 +151,6 @@ fn print_cleanup_commands(home: &EnrolmentDirectory, leftovers: Leftovers) {
             leftovers.join("\n  ")
         );
     }
-}
-
-/// The option with which a stock server takes over the node's port or socket. It names no host, since a stock server
-/// would admit clients there that the node has kept out.
-fn stock_server_address_option(raw: &RawConfig) -> Option<String> {
-    let listener = raw.listen.durus.as_ref().and_then(|all| all.0.first());
-    let member = raw.member.iter().find(|member| member.name == raw.node);
-    let address = listener.or(member.map(|member| &member.durus))?;
-    if address.starts_with(['/', '@']) {
-        return Some(format!(" --address {}", quoted(address)));
-    }
-    host_and_port(address).map(|(_, port)| format!(" --port {port}"))
 }
 
 fn other_members(node: &RunningNode) -> Vec<&NodeStatus> {

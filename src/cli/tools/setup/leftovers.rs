@@ -33,6 +33,7 @@ impl Leftovers {
         // The file may be another user's, who has interrupted the command.
         let _ = std::fs::remove_file(&path);
         std::fs::write(&path, serde_json::to_vec(self)?)
+            .inspect(|()| packmaster_server::root::give_to_owner(&path))
             .with_context(|| format!("cannot write {}", path.display()))
     }
 

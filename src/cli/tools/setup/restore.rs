@@ -1,19 +1,22 @@
 //! `packmaster serve --restore`: takes a state from an archive as the file that a new cluster begins with. The archive
 //! is only read, unless the new cluster is told to take it over.
 
+use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use packmaster_core::control::{ARCHIVE, ARCHIVE_URL, PACK_ON_LOW_SPACE, Settings, check_setting};
+use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::outln;
+use packmaster_server::system::with_suffix;
 
 use crate::tools::archive::{self, FolderUpToPiece, RestorePoint, SecretKeyFileArg};
 use crate::tools::destination::check_file_path;
 use crate::tools::from_archive::restore_archive_to_file;
 use crate::tools::last::LastTransaction;
 use crate::tools::shelf::past::PointInTime;
-use crate::tools::{open_read_only, own_command_replacing};
+use crate::tools::{file_name_timestamp, open_read_only, own_command_replacing};
 
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("of_archive").args(["at_seq", "at_time", "identity", "up_to",
@@ -66,12 +69,6 @@ impl ServeRestoreArgs {
     /// Restores into `file`, and returns the settings of the new cluster. Does nothing without `--restore`.
     pub fn restore_into_file(&self, file: &Path) -> Result<Vec<(String, String)>> {
         let Some(archive) = self.archive_location() else { return Ok(Vec::new()) };
-        check_file_path(file)?;
-        ensure!(
-            file.symlink_metadata().is_err(),
-            "{} exists: name a new file with --file, or leave out --restore to serve the existing file",
-            file.display()
-        );
         let url = self.take_over_archive.then(|| to_archive_url_value(archive)).transpose()?;
         let restore_point = RestorePoint {
             moment: self.at.requested_moment(),
@@ -133,6 +130,47 @@ impl ServeRestoreArgs {
             );
         }
         Ok(settings)
+    }
+}
+
+/// Keeps a restored file from being in the way of the same command, until that file has its node.
+pub(super) struct UnfinishedRestore<'a> {
+    file: &'a Path,
+    home: &'a EnrolmentDirectory,
+    /// Exists and is locked during the restore. Only a command that is killed leaves it behind.
+    marker: (PathBuf, File),
+}
+
+impl<'a> UnfinishedRestore<'a> {
+    pub fn begin(file: &'a Path, home: &'a EnrolmentDirectory) -> Result<UnfinishedRestore<'a>> {
+        check_file_path(file)?;
+        let path = with_suffix(file, ".restoring");
+        let has_file = file.symlink_metadata().is_ok();
+        ensure!(
+            !has_file || path.exists(),
+            "{} exists: name a new file with --file, or leave out --restore to serve the existing file",
+            file.display()
+        );
+        let marker = File::create(&path)
+            .with_context(|| format!("cannot write beside {}", file.display()))?;
+        let is_taken = matches!(marker.try_lock(), Err(TryLockError::WouldBlock));
+        ensure!(!is_taken, "another command is restoring {}", file.display());
+        if has_file {
+            // Somebody may have used the file since.
+            let aside = with_suffix(file, &format!(".interrupted-{}", file_name_timestamp()));
+            fs::rename(file, &aside)?;
+            outln!("An interrupted restore has left a file, which is now {}.", aside.display());
+        }
+        Ok(UnfinishedRestore { file, home, marker: (path, marker) })
+    }
+}
+
+impl Drop for UnfinishedRestore<'_> {
+    fn drop(&mut self) {
+        if !self.home.configuration().exists() {
+            let _ = fs::remove_file(self.file);
+        }
+        let _ = fs::remove_file(&self.marker.0);
     }
 }
 

@@ -13,11 +13,11 @@ use packmaster_core::storage::task::CURRENT;
 use packmaster_server::config::single::{self, SingleNodeArgs};
 use packmaster_server::config::{Config, DurusAddress, OneOrMore, RawConfig, host_and_port};
 use packmaster_server::disk::posix::PosixDisk;
+use packmaster_server::enrolment::creation_mark;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::enrolment::original::ImportedFileStamp;
-use packmaster_server::enrolment::{address, issuer};
+use packmaster_server::enrolment::{address, copy, issuer};
 use packmaster_server::node::admin::archiver::TAKEOVER_MARKER_FILE;
-use packmaster_server::node::datadir::creation_mark;
 use packmaster_server::node::datadir::prepare::{FIRST, check_import};
 use packmaster_server::node::init::import_database_file;
 use packmaster_server::outln;
@@ -26,14 +26,14 @@ use packmaster_server::security::Role;
 use packmaster_server::system::normalise_path;
 
 use super::addresses::AddressOptions;
-use super::restore::ServeRestoreArgs;
+use super::restore::{ServeRestoreArgs, UnfinishedRestore};
 use super::{
-    check_addresses, check_service_conflicts, claim_to_start, directories_to_be_created, empty,
-    exit_code_advising_root, exit_code_of, has_database, imported, quoted_path,
-    refuse_if_node_was_removed, remove_unused_new_dirs, service, write_node_config,
+    check_addresses, check_service_conflicts, claim_to_start, create_and_lock_directory,
+    directories_to_be_created, empty, exit_code_advising_root, exit_code_of, has_database,
+    imported, quoted_path, refuse_if_node_was_removed, remove_unused_new_dirs, service, stop,
+    write_node_config,
 };
-use crate::client::host::{self, Choice, Distance, Entry, Purpose};
-use crate::client::{process, units};
+use crate::client::units;
 use crate::tools::shelf::{past, serve, verify};
 use crate::tools::split_dir_and_name;
 
@@ -104,7 +104,7 @@ pub fn run(mut args: Args) -> ExitCode {
     let result = match args.single.file.as_deref() {
         Some(file) if args.readonly => serve_read_only(&args.single, file),
         Some(file) if !args.stop => set_up_and_start_node(&args, file),
-        _ => stop_running_node(&args.single),
+        _ => stop::stop_running_node(&args.single),
     };
     exit("serve", result)
 }
@@ -153,24 +153,14 @@ fn set_up_and_start_node(args: &Args, file: &Path) -> Result<()> {
     if home.configuration().exists() || has_database(home.path()) {
         args.restore.refuse_for_existing_node(home.path(), file)?;
     }
-    // A restore listens first, since it cannot be repeated once it has written the file.
-    if args.restore.archive_location().is_some() {
-        listen_for_former_members(args, &home)?;
+    let is_restore = args.restore.archive_location().is_some();
+    if is_restore {
+        check_before_restore(args, file, &home)?;
     }
+    let unfinished = is_restore.then(|| UnfinishedRestore::begin(file, &home)).transpose()?;
     let settings = args.restore.restore_into_file(file)?;
-    let file = normalise_path(file)?;
-    let mut given = single::build_raw_config(&args.single)?;
-    given.cluster = given.cluster.trim_start_matches(['.', '-']).to_owned();
-    check_file_and_log_paths(&given.clone().check()?, &file, &home)?;
-    refuse_if_node_was_removed(&home)?;
-    if has_no_data_yet(&home)
-        && (!home.configuration().exists() || home.read_node()?.join.is_none())
-    {
-        check_may_create_database(args, &given, &file, &home)?;
-    }
-    let created = directories_to_be_created(&home);
-    let imports = write_config_and_certs(args, given, &file, &home, &settings)
-        .inspect_err(|_| remove_unused_new_dirs(&created))?;
+    let imports = set_up_directory(args, &normalise_path(file)?, &home, &settings)?;
+    drop(unfinished);
     if !args.service {
         return Err(home.exec("node", &[]).into());
     }
@@ -178,6 +168,53 @@ fn set_up_and_start_node(args: &Args, file: &Path) -> Result<()> {
         import_database_file(&home.read_node()?.check()?)?;
     }
     service::install_start_and_wait(&home)
+}
+
+fn config_of_options(args: &Args) -> Result<RawConfig> {
+    let mut given = single::build_raw_config(&args.single)?;
+    given.cluster = given.cluster.trim_start_matches(['.', '-']).to_owned();
+    Ok(given)
+}
+
+/// Finds the mistakes in the options before a restore, which can take hours.
+fn check_before_restore(args: &Args, file: &Path, home: &EnrolmentDirectory) -> Result<()> {
+    let mut given = config_of_options(args)?;
+    let config = given.clone().check()?;
+    check_file_and_log_paths(&config, &normalise_path(file)?, home)?;
+    refuse_if_node_was_removed(home)?;
+    check_service_conflicts(home, args.service)?;
+    refuse_duplicate_of_service(&config, home)?;
+    choose_peer_and_http_ports(&args.single, &mut given, home, false);
+    if args.advertise.is_some() {
+        args.address_options().apply_to_config(&mut given)?;
+    }
+    let created = directories_to_be_created(home);
+    // The service of a new node has no port open yet, but it makes the directory of its Unix socket itself.
+    let is_left_to_service = args.service && !args.single.address.is_empty();
+    let checked = create_and_lock_directory(home)
+        .and_then(|_lock| check_addresses(home, &given, is_left_to_service));
+    remove_unused_new_dirs(&created);
+    checked?;
+    listen_for_former_members(args, home)
+}
+
+/// Returns whether the node's next start creates the database.
+fn set_up_directory(
+    args: &Args,
+    file: &Path,
+    home: &EnrolmentDirectory,
+    settings: &[(String, String)],
+) -> Result<bool> {
+    let given = config_of_options(args)?;
+    check_file_and_log_paths(&given.clone().check()?, file, home)?;
+    refuse_if_node_was_removed(home)?;
+    if has_no_data_yet(home) && (!home.configuration().exists() || home.read_node()?.join.is_none())
+    {
+        check_may_create_database(args, &given, file, home)?;
+    }
+    let created = directories_to_be_created(home);
+    write_config_and_certs(args, given, file, home, settings)
+        .inspect_err(|_| remove_unused_new_dirs(&created))
 }
 
 /// Whether the directory has no data: an import creates `FIRST`, and the node's first start the link `CURRENT`.
@@ -286,9 +323,15 @@ fn write_config_and_certs(
     }
     choose_peer_and_http_ports(&args.single, &mut given, home, lock.is_none());
     let import = given.import.clone();
+    let chosen = given.member.first().cloned().unwrap_or_default();
     let mut raw = if is_first { given } else { merge_with_saved_config(home, given, file)? };
     if args.advertise.is_some() || !(is_first || home.metadata()?.is_private) {
-        args.address_options().apply_to_config(&mut raw)?;
+        let mut options = args.address_options();
+        if runs_beside_original(home, &chosen.durus) {
+            options.peer_address = Some(&chosen.peer);
+            options.http_address = Some(&chosen.http);
+        }
+        options.apply_to_config(&mut raw)?;
     }
     check_addresses(home, &raw, args.service)?;
     if is_first {
@@ -332,6 +375,16 @@ fn write_config_and_certs(
         (false, _) => outln!("Serving the data in {data}; {file} no longer changes."),
     }
     Ok(imports)
+}
+
+/// Whether this is a copy with another address for clients. It must not take the other ports of its original either.
+fn runs_beside_original(home: &EnrolmentDirectory, client_address: &str) -> bool {
+    let address = |original: &EnrolmentDirectory| {
+        Some(original.read_node().ok()?.check().ok()?.me().durus.clone())
+    };
+    copy::originals_of(home, &[])
+        .first()
+        .is_some_and(|original| address(original).as_deref() != Some(client_address))
 }
 
 /// Chooses free ports for `ctl` and the status pages, since another server on this host may have the default ones. A
@@ -427,50 +480,6 @@ fn merge_with_saved_config(
     raw.log.level = given.log.level.or(raw.log.level);
     raw.log.file = given.log.file.or(raw.log.file);
     Ok(raw)
-}
-
-fn stop_running_node(single: &SingleNodeArgs) -> Result<()> {
-    let usual = single.file.as_ref().map(|file| file.with_extension("packmaster"));
-    let home = match single.data.as_ref().or(usual.as_ref().filter(|usual| usual.exists())) {
-        Some(directory) => EnrolmentDirectory::new(directory)?,
-        None => directory_to_stop(single)?,
-    };
-    if !process::stop_process_using(&home)? {
-        home.check_access()?;
-        bail!("{} does not run, or belongs to another user", home.title());
-    }
-    outln!("{} has stopped. Its directory is {}", home.title(), home.path().display());
-    Ok(())
-}
-
-/// A file or an address names a node anywhere on the host. The default port only decides among those that are here.
-fn directory_to_stop(single: &SingleNodeArgs) -> Result<EnrolmentDirectory> {
-    let listens = |entry: &Entry| {
-        let Some(node) = host::running(entry) else { return false };
-        let address = node.status.own_node().map_or("", |own| &own.addresses.durus);
-        match single.address.first() {
-            Some(given) => single::socket_address(given).is_ok_and(|given| given == address),
-            None => host_and_port(address).is_some_and(|(_, port)| port == single.port),
-        }
-    };
-    let mut all = host::inventory(&[]);
-    let has_port = std::env::args_os().any(|word| word.as_encoded_bytes().starts_with(b"--po"));
-    if !has_port && single.file.is_none() && single.address.is_empty() {
-        match host::choose(&all, Purpose::Node) {
-            Choice::Found(nodes) if nodes[0].distance != Distance::Here => all = nodes,
-            Choice::Several(nodes)
-                if nodes[0].distance == Distance::Here && nodes.iter().any(listens) =>
-            {
-                all = nodes
-            }
-            _ => return host::choose_directory(&all, Purpose::Node),
-        }
-    }
-    let file = single.file.as_deref().map(normalise_path).transpose()?;
-    // If nothing fits, the error advises sudo for a directory that this user cannot read.
-    all.iter().flat_map(|entry| &entry.home).for_each(|home| _ = home.check_access());
-    all.retain(|entry| if file.is_some() { entry.imported_file() == file } else { listens(entry) });
-    host::choose_directory(&all, Purpose::Node)
 }
 
 fn serve_read_only(single: &SingleNodeArgs, file: &Path) -> Result<()> {

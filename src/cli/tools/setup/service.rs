@@ -15,8 +15,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use packmaster_server::enrolment::copy;
+use packmaster_server::enrolment::creation_mark;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
-use packmaster_server::node::datadir::creation_mark;
 use packmaster_server::system::user_name;
 use packmaster_server::{errln, outln, sudo};
 use rustix::process::{Pid, geteuid};
@@ -79,10 +80,8 @@ fn install_service(args: &Args) -> Result<()> {
     if args.data.is_none() {
         refuse_temporary_place(&home)?;
     }
-    if home.is_node() {
-        // The directory may have been moved.
-        super::write_node_config(&home, home.read_node()?)?;
-    }
+    refuse_mixed_or_copied_dir(&home)?;
+    super::settle(&home)?;
     let installed = SystemdUnit::find_for_directory(&home);
     let is_first = installed.is_none();
     let was_running =
@@ -236,11 +235,11 @@ pub(super) fn refuse_mixed_or_copied_dir(home: &EnrolmentDirectory) -> Result<()
         |unit: &SystemdUnit| !unit.node_dir.is_same(home) && unit.node_dir.is_copy_of(home);
     if let Some(original) = units::installed().into_iter().find(is_copy) {
         bail!(
-            "{} is already a service, in {}. Two copies must not both run. If {} replaces that directory, first run: \
-             {}",
+            "{} is already a service, in {}. Two copies must not both be services.\n{}\nFor a replacement, first \
+             run: {}",
             home.title(),
             original.node_dir.path().display(),
-            home.path().display(),
+            copy::answer_commands(home),
             original.removal_command()
         );
     }

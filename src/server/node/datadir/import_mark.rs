@@ -21,7 +21,6 @@ use packmaster_core::storage::{Disk, DiskError, whole};
 use packmaster_proto::control::Imported;
 use slog::{Logger, warn};
 
-use super::creation_mark::markers_in;
 use super::identity;
 use super::prepare::{FIRST, PrepareError};
 use crate::config::Config;
@@ -160,7 +159,7 @@ pub struct EarlierImport {
 }
 
 /// The markers in a directory, each with its text. None is compared with a file yet.
-fn marks_in(directory: &Path) -> impl Iterator<Item = (EarlierImport, String)> {
+pub(super) fn marks_in(directory: &Path) -> impl Iterator<Item = (EarlierImport, String)> {
     fs::read_dir(directory).into_iter().flatten().flatten().filter_map(|entry| {
         let marker_path = entry.path();
         let name = entry.file_name().into_string().ok()?;
@@ -179,16 +178,9 @@ fn field(text: &str, key: &str) -> Option<PathBuf> {
     text.lines().find_map(|line| line.strip_prefix(key)).map(PathBuf::from)
 }
 
-/// The data directories that files of this directory were imported into, or that `serve` has created in their place.
-pub fn directories_marked_in(directory: &Path) -> Vec<PathBuf> {
-    let imports = marks_in(directory).map(|(marker, text)| {
-        // A directory beside the file may have been moved or copied together with the marker.
-        let data = marker.data_directory;
-        let moved =
-            || Some(directory.join(data.strip_prefix(field(&text, "import: ")?.parent()?).ok()?));
-        moved().filter(|moved| moved.exists()).unwrap_or(data)
-    });
-    imports.chain(markers_in(directory).map(|marker| marker.data_directory)).collect()
+/// The path that the imported file had when this marker was written.
+pub(super) fn recorded_file(marker: &Path) -> Option<PathBuf> {
+    field(&fs::read_to_string(marker).ok()?, "import: ")
 }
 
 /// The imports of this file into any directory, also through a link, or before the file was renamed. Their markers

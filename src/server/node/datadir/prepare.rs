@@ -302,9 +302,10 @@ mod tests {
             [
                 "disk/posix.rs",
                 "disk/posix/blocks.rs",
+                "enrolment/copy.rs",
+                "enrolment/creation_mark.rs",
                 "enrolment/home.rs",
                 "enrolment/redeem.rs",
-                "node/datadir/creation_mark.rs",
                 "node/datadir/import_mark.rs",
                 "node/datadir/prepare.rs",
                 "node/disk_space.rs",

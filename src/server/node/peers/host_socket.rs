@@ -32,6 +32,7 @@ use crate::net::unix_socket::{SocketFile, UnixError};
 use crate::net::{ACCEPT_PAUSE, HELLO_TIMEOUT, frame, unix_socket};
 use crate::security::{Identity, Principal, Role};
 
+const KEY: &str = "ctl.socket";
 const SOCKET_FILE_NAME: &str = "ctl.sock";
 /// About the free space that XFS asks for before it creates a file.
 const SOCKET_BYTES: u64 = 256 << 10;
@@ -59,14 +60,43 @@ pub fn ctl_socket_path(config: &Config) -> PathBuf {
     config.ctl.path.clone().unwrap_or_else(|| directory.join(SOCKET_FILE_NAME))
 }
 
-/// Opens the socket. A failure is fatal only if the path is configured. Must be called before other threads create
-/// files (see `unix_socket::listen`). On a full XFS, the socket gets its space from the reserve of `disk`.
+/// Opens the socket in the file system, and the abstract one.
 pub fn bind(
     config: &Config,
     disk: Option<&dyn Disk>,
     log: &Logger,
 ) -> Result<Option<HostListener>, BindError> {
-    const KEY: &str = "ctl.socket";
+    Ok(match (bind_file(config, disk, log)?, bind_abstract(config)?) {
+        (Some(mut both), Some(other)) => {
+            both.sockets.extend(other.sockets);
+            Some(both)
+        }
+        (one, other) => one.or(other),
+    })
+}
+
+/// Opens the socket by which commands find a node of `serve` or `join`. It needs no lock of the directory.
+pub fn bind_abstract(config: &Config) -> Result<Option<HostListener>, BindError> {
+    let Some(home) = EnrolmentDirectory::from_node_config(config) else { return Ok(None) };
+    let name = findable::abstract_socket_name(&config.cluster, &config.me().name, home.path());
+    let socket = SocketAddr::from_abstract_name(&name)
+        .and_then(|address| std::os::unix::net::UnixListener::bind_addr(&address))
+        .and_then(unix)
+        .map_err(|source| BindError::Socket { key: KEY, name: format!("@{name}"), source })?;
+    Ok(Some(HostListener {
+        sockets: vec![socket],
+        _socket_file_guard: None,
+        group_role_config: config.ctl.clone(),
+    }))
+}
+
+/// Opens the socket. A failure is fatal only if the path is configured. Must be called before other threads create
+/// files (see `unix_socket::listen`). On a full XFS, the socket gets its space from the reserve of `disk`.
+pub fn bind_file(
+    config: &Config,
+    disk: Option<&dyn Disk>,
+    log: &Logger,
+) -> Result<Option<HostListener>, BindError> {
     let rules = config.ctl.clone();
     let path = ctl_socket_path(config);
     // A user who is allowed to connect still needs a role.
@@ -99,13 +129,6 @@ pub fn bind(
             info!(log, "no socket for ctl on this host; the peer port also serves ctl";
                 "path" => &name, "why" => %error);
         }
-    }
-    if EnrolmentDirectory::from_node_config(config).is_some() {
-        let node_name = findable::abstract_socket_name(&config.cluster, &config.me().name);
-        let address = SocketAddr::from_abstract_name(node_name);
-        let listener =
-            address.and_then(|address| std::os::unix::net::UnixListener::bind_addr(&address));
-        sockets.push(listener.and_then(unix).map_err(failed)?);
     }
     let listener = HostListener { sockets, _socket_file_guard: file, group_role_config: rules };
     Ok((!listener.sockets.is_empty()).then_some(listener))

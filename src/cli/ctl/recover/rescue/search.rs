@@ -54,7 +54,12 @@ impl SearchResult {
         };
         // Nodes on this host pass on requests without a certificate, so they must be of the right cluster.
         let named = Vec::from_iter(places.iter().map(PathBuf::from).filter(|place| place.is_dir()));
-        let relays = match host::choose(&host::inventory(&named), Purpose::Cluster) {
+        let mut all = host::inventory(&named);
+        // A spare copy must not be rescued while its original works.
+        for entry in all.iter_mut().filter(|entry| entry.standing != host::Standing::Copy) {
+            entry.cluster = entry.family;
+        }
+        let relays = match host::choose(&all, Purpose::Cluster) {
             Choice::Found(nodes) => nodes.iter().filter_map(|node| node.socket.clone()).collect(),
             _ => Vec::new(),
         };

@@ -56,7 +56,7 @@ pub fn find_markers(file: &Path, data: &Path) -> Vec<CreationMarker> {
 
 /// Refuses the start of a node that would create an empty database in place of the one that its marker names. A service
 /// starts its node without `serve`, which would have checked that.
-pub(in crate::node) fn refuse_if_database_lost(config: &Config) -> enrolment::Result<()> {
+pub(crate) fn refuse_if_database_lost(config: &Config) -> enrolment::Result<()> {
     let Some(home) = EnrolmentDirectory::from_node_config(config) else { return Ok(()) };
     let data = home.path();
     // With one of these files, the node notices by itself what it has lost.
@@ -110,6 +110,12 @@ pub fn remove_markers(file: &Path, data: &Path) {
     }
 }
 
+/// Removes the marker that has come to `file` with a move or a copy of `former_data`. Returns whether there was one.
+pub(super) fn remove_carried_marker(file: &Path, former_data: &Path) -> bool {
+    !is_in_data_dir(file, former_data)
+        && fs::remove_file(&candidate_marker_paths(file, former_data)[0]).is_ok()
+}
+
 /// The possible paths of the marker, the best one first.
 fn candidate_marker_paths(file: &Path, data: &Path) -> Vec<PathBuf> {
     let hash = crc32c::crc32c(data.as_os_str().as_bytes());
@@ -140,7 +146,7 @@ fn read_marker(path: PathBuf) -> Option<CreationMarker> {
     Some(CreationMarker { data_directory: OsStr::from_bytes(data).into(), path })
 }
 
-pub(super) fn markers_in(directory: &Path) -> impl Iterator<Item = CreationMarker> {
+pub(crate) fn markers_in(directory: &Path) -> impl Iterator<Item = CreationMarker> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let markers = entries.filter(|entry| entry.file_name().to_string_lossy().contains(SUFFIX));
     markers.filter_map(|entry| read_marker(entry.path()))

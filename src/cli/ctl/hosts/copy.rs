@@ -1,0 +1,239 @@
+//! `ctl copy`: says what a copy of a data directory is, or takes the archive back from one.
+
+mod commits;
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail, ensure};
+use packmaster_core::admin::model::Status;
+use packmaster_core::admin::problems::DIRECTORY_COPIED_CODE;
+use packmaster_core::control::ARCHIVE_URL;
+use packmaster_core::next_step::quoted;
+use packmaster_proto::admin::{TakeBackArchive, admin_request};
+use packmaster_server::enrolment::copy::{self, Answer};
+use packmaster_server::enrolment::home::EnrolmentDirectory;
+use packmaster_server::node::admin::archiver::TAKEOVER_MARKER_FILE;
+use packmaster_server::root::give_to_owner;
+
+use crate::client::host::{self, Purpose};
+use crate::client::units::SystemdUnit;
+use crate::client::{Client, Failure, refused};
+use crate::ctl::{CtlOutput, POLL_INTERVAL};
+use crate::tools::{command_line_with_flag, error_text};
+
+/// Added to `--timeout`, since a node reads or uploads its whole file.
+const WHOLE_FILE_TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Verb {
+    /// Make the copy a database of its own, such as a staging site
+    #[command(after_help = "\
+The copy gets a new cluster id and a new CA, and has no archive. It keeps its data and its other settings, but not the \
+files from before its last pack. A running node restarts, so its clients must connect again.
+Example: packmaster ctl copy new-database --data staging/site.packmaster")]
+    NewDatabase {
+        /// Do it although this host has no original, as for a copy from another host
+        #[arg(long)]
+        from_another_host: bool,
+    },
+    /// Let the copy take the place of its original, which then no longer starts
+    #[command(after_help = "\
+This is refused while the original runs, or has commits that the copy lacks. The original's files stay.
+Example: packmaster ctl copy replace-original --data /mnt/new/site.packmaster")]
+    ReplaceOriginal,
+    /// Continue the archive after a copy on another host has written to it
+    #[command(after_help = "\
+This database begins a new timeline, with a full upload. What the copy has written stays in the former timeline.
+Example: packmaster ctl copy take-back-archive")]
+    TakeBackArchive,
+}
+
+impl Verb {
+    pub(in crate::ctl) fn is_for_directory(&self) -> bool {
+        !matches!(self, Verb::TakeBackArchive)
+    }
+}
+
+pub(in crate::ctl) fn run(
+    client: &Client,
+    verb: &Verb,
+    data: Option<&Path>,
+) -> Result<CtlOutput, Failure> {
+    let deadline = Instant::now() + client.timeout() + WHOLE_FILE_TIMEOUT;
+    let home = || {
+        ensure!(
+            client.nodes().is_empty(),
+            "this command works in a directory of this host: name that with --data"
+        );
+        let home = host::find_directory(data, Purpose::Node)?;
+        ensure!(home.configuration().exists(), "`packmaster leave` has ended {}", home.title());
+        home.removal_notice().map_or(Ok(home), |notice| bail!(notice))
+    };
+    let done = match verb {
+        Verb::NewDatabase { from_another_host } => {
+            home().and_then(|home| make_new_database(&home, *from_another_host, deadline))
+        }
+        Verb::ReplaceOriginal => home().and_then(|home| replace_original(&home, deadline)),
+        Verb::TakeBackArchive => take_back_archive(client, deadline),
+    };
+    let failure =
+        |error: anyhow::Error| error.downcast().unwrap_or_else(|other| refused(error_text(&other)));
+    done.map(CtlOutput::from_message).map_err(failure)
+}
+
+fn shown(home: &EnrolmentDirectory) -> String {
+    quoted(&home.path().to_string_lossy())
+}
+
+/// The node goes on with the work after the deadline.
+fn wait_until(deadline: Instant, what: &str, is_done: impl Fn() -> bool) -> Result<(), Failure> {
+    while !is_done() {
+        if Instant::now() >= deadline {
+            return Err(Failure::Unknown(format!(
+                "{what} yet: see `packmaster status`, and repeat this command"
+            )));
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    Ok(())
+}
+
+fn make_new_database(
+    home: &EnrolmentDirectory,
+    is_from_another_host: bool,
+    deadline: Instant,
+) -> Result<String> {
+    let path = shown(home);
+    if !copy::is_new_database_ordered(home) {
+        let originals = host::originals_of(home);
+        if copy::answer_of(home) == Some(Answer::NewDatabase) {
+            return Ok(format!("{path} is a database of its own already."));
+        }
+        ensure!(
+            !copy::has_other_members(home),
+            "{path} has one of several members, and only a single node can become a new database. {}",
+            copy::staging_advice(originals.first().unwrap_or(home).path())
+        );
+        ensure!(
+            is_from_another_host || !originals.is_empty() || copy::awaits_answer(home),
+            "{path} is not a copy of a directory of this host, so it may be the original. As a new database, it would \
+             lose its proxies and its archive. Only if it was copied from another host: {}",
+            command_line_with_flag("--from-another-host")
+        );
+        copy::record_place(home, &originals)?;
+    }
+    let lock = copy::lock(home);
+    copy::order_new_database(home)?;
+    match lock {
+        Ok(lock) => copy::become_new_database(home, &lock)?,
+        Err(_) => {
+            let has_settings = || home.metadata().is_ok_and(|note| note.settings.is_empty());
+            let serves = || host::running_in(home).is_some_and(|node| node.status.master.is_some());
+            let is_done = || !copy::is_new_database_ordered(home) && has_settings() && serves();
+            wait_until(deadline, "the node has not restarted", is_done)?;
+        }
+    }
+    Ok(format!(
+        "{path} is now a database of its own, with a new CA. It has no archive and no proxies."
+    ))
+}
+
+fn replace_original(home: &EnrolmentDirectory, deadline: Instant) -> Result<String> {
+    let path = shown(home);
+    let originals = host::originals_of(home);
+    if copy::answer_of(home) == Some(Answer::ReplacesOriginal) {
+        return Ok(format!("{path} has replaced its original already."));
+    }
+    ensure!(!copy::is_new_database_ordered(home), "{path} is becoming a new database");
+    ensure!(
+        !originals.is_empty() || copy::awaits_answer(home),
+        "{path} is not a copy of a directory of this host, so there is nothing to replace. Name the copy with --data"
+    );
+    if let Some(missing) = copy::missing_originals(home).first()
+        && !originals.iter().any(|original| original.path().exists())
+    {
+        bail!(
+            "the original in {} is not there, so its commits cannot be compared. If it has moved or is not mounted, \
+             put it back. If it was deleted, this command is not needed: start the node in {path} again",
+            shown(missing)
+        );
+    }
+    let mut locks = Vec::new();
+    for original in &originals {
+        original.check_access()?;
+        let from = shown(original);
+        locks.push(
+            copy::lock(original)
+                .with_context(|| format!("the original in {from} must be stopped first"))?,
+        );
+        ensure!(
+            commits::has_all_of(home, original)
+                .with_context(|| format!("cannot compare {path} with {from}"))?,
+            "the original in {from} has commits that the files in {path} do not show, so nothing is replaced. Make a \
+             new copy while the original is stopped"
+        );
+    }
+    copy::record_place(home, &originals)?;
+    let mut text = format!("{path} has replaced its original.");
+    for original in &originals {
+        allow_new_timeline(home)?;
+        original.mark_replaced_by(home)?;
+        text += &format!("\n{} no longer starts, and can be deleted.", shown(original));
+        if let Some(unit) = SystemdUnit::find_for_directory(original) {
+            text += &format!(" First remove its service: {}", unit.removal_command());
+        }
+        text += &advise_peer_address(home, original).unwrap_or_default();
+    }
+    copy::record_answer(home, Answer::ReplacesOriginal)?;
+    let is_copy = |status: Status| {
+        status.problems.iter().any(|problem| problem.code == DIRECTORY_COPIED_CODE)
+    };
+    wait_until(deadline, "the node has not noticed", || {
+        !host::running_in(home).is_some_and(|node| is_copy(node.status))
+    })?;
+    Ok(text)
+}
+
+/// A copy that has run beside its original has other ports than the proxies know.
+fn advise_peer_address(home: &EnrolmentDirectory, original: &EnrolmentDirectory) -> Option<String> {
+    let peer = |home: &EnrolmentDirectory| Some(home.read_node().ok()?.check().ok()?.listen.peer);
+    let known = peer(original).filter(|known| Some(known) != peer(home).as_ref())?;
+    let has_invited = !original.metadata().ok()?.is_private;
+    has_invited.then(|| {
+        format!("\nSo that its proxies find this node, start it with --peer {}", quoted(&known))
+    })
+}
+
+/// A restart or a pack of a single original has changed its archive, although there was no commit.
+fn allow_new_timeline(home: &EnrolmentDirectory) -> Result<()> {
+    let state = copy::stored_state(home).filter(|state| state.members().count() == 1);
+    let url =
+        state.iter().flat_map(|state| state.settings()).find(|(name, _)| *name == ARCHIVE_URL);
+    let Some((_, url)) = url else { return Ok(()) };
+    let marker = home.path().join(TAKEOVER_MARKER_FILE);
+    std::fs::write(&marker, url).with_context(|| format!("cannot write {}", marker.display()))?;
+    give_to_owner(&marker);
+    Ok(())
+}
+
+fn take_back_archive(client: &Client, deadline: Instant) -> Result<String> {
+    let status = client.status()?;
+    if let Some(copy) = status.problems.iter().find(|problem| problem.code == DIRECTORY_COPIED_CODE)
+    {
+        bail!("{} See `packmaster status`", copy.text);
+    }
+    let url = status.backups.archive.context("this database has no archive")?.url;
+    let began = Instant::now();
+    client.change(admin_request::Verb::TakeBackArchive(TakeBackArchive {}))?;
+    let is_written = || {
+        let Ok(status) = client.status() else { return false };
+        let is_failing = status.problems.iter().any(|problem| problem.code == "archive_failing");
+        let Some(archive) = status.backups.archive.filter(|_| !is_failing) else { return false };
+        archive
+            .behind_seconds
+            .is_some_and(|behind| behind <= archive.every_seconds + began.elapsed().as_secs_f64())
+    };
+    wait_until(deadline, "the archive is not up to date", is_written)?;
+    Ok(format!("The archive {} has the newest state of this database.", quoted(&url)))
+}

@@ -1,0 +1,145 @@
+//! Gives the directory of a single node an identity and a CA of its own.
+//!
+//! The directory becomes what it would be after an import of its current data file, and the next start forms a cluster
+//! there. The order is a marker file that is removed last. Each step can be repeated, so a start after a crash does the
+//! rest. A running node restarts when it sees the marker.
+
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use packmaster_core::admin::status::authority::CA_DIRECTORY_NAME;
+use packmaster_core::control::ARCHIVE;
+use packmaster_core::storage::task::{CURRENT, FIRST, generation_of};
+
+use super::{Answer, record_answer, stored_state};
+use crate::config::{PEER_PORT, RawConfig, RawListen, RawMember, host_and_port};
+use crate::disk::posix::DirLock;
+use crate::disk::private::sync_dir;
+use crate::enrolment::address::{LOOPBACK, format_host_port};
+use crate::enrolment::home::{EnrolmentDirectory, EnrolmentMetadata, file_error, replace_file};
+use crate::enrolment::issuer::create_ca_and_first_cert;
+use crate::enrolment::original::ImportedFileStamp;
+use crate::enrolment::{Result, refuse};
+
+/// What describes the former cluster, its archive and its backups. The original keeps its own of each.
+const FORMER_FILE_NAMES: [&str; 14] = [
+    CURRENT,
+    "raft-a.log",
+    "raft-b.log",
+    "promise",
+    "identity.toml",
+    "identity-copy.toml",
+    "members",
+    "synced",
+    "index",
+    "lost-end",
+    "archive-state",
+    "archive-taken-over",
+    "last-backup",
+    "refused-backup",
+];
+const FORMER_TLS_FILE_NAMES: [&str; 5] =
+    ["ca.pem", "key.pem", "crl.pem", "ledger.json", "service.sha1"];
+
+fn order_path(home: &EnrolmentDirectory) -> PathBuf {
+    home.path().join("new-database")
+}
+
+pub fn is_new_database_ordered(home: &EnrolmentDirectory) -> bool {
+    order_path(home).exists()
+}
+
+pub fn order_new_database(home: &EnrolmentDirectory) -> Result<()> {
+    if is_new_database_ordered(home) {
+        return Ok(());
+    }
+    if !home.path().join(CURRENT).is_file() {
+        let directory = home.path().display();
+        return refuse(format!(
+            "{directory} has no current data file: make the copy again, while no pack runs"
+        ));
+    }
+    replace_file(
+        &order_path(home),
+        "The next start makes this directory a database of its own.\n",
+        0o644,
+    )
+}
+
+/// Carries out the order.
+pub fn become_new_database(home: &EnrolmentDirectory, _lock: &DirLock) -> Result<()> {
+    let raw = as_first_node(home.read_node()?)?;
+    let settings = stored_state(home).map(|state| {
+        let kept = state.settings().filter(|(name, _)| !name.starts_with(ARCHIVE));
+        Vec::from_iter(kept.map(|(name, value)| (name.to_owned(), value.to_owned())))
+    });
+    home.change_note(|note| {
+        *note = EnrolmentMetadata {
+            is_private: true,
+            original: note.original.take().map(|stamp| own_stamp(stamp, &raw)),
+            settings: settings.unwrap_or_else(|| note.settings.clone()),
+            ..EnrolmentMetadata::default()
+        }
+    })?;
+    let failed = |error| file_error(home.path(), error);
+    rename_current_file_to_first(home.path()).map_err(failed)?;
+    remove_entries(home.path(), is_of_former_cluster).map_err(failed)?;
+    remove_entries(&home.tls(), |name| FORMER_TLS_FILE_NAMES.contains(&name)).map_err(failed)?;
+    create_ca_and_first_cert(home, &raw.cluster, &raw.node)?;
+    home.write_node(&raw)?;
+    record_answer(home, Answer::NewDatabase)?;
+    fs::remove_file(order_path(home)).and_then(|()| sync_dir(home.path())).map_err(failed)
+}
+
+/// An imported file that has stayed with the original must not lead commands to this directory.
+fn own_stamp(stamp: ImportedFileStamp, raw: &RawConfig) -> ImportedFileStamp {
+    let beside = raw.data.with_file_name(stamp.path.file_name().unwrap_or_default());
+    let is_own = raw.import.is_some() || stamp.path == beside || !stamp.path.exists();
+    if is_own { stamp } else { ImportedFileStamp::missing(&beside) }
+}
+
+/// The configuration of a node that has invited nobody.
+fn as_first_node(raw: RawConfig) -> Result<RawConfig> {
+    let config = raw.clone().check()?;
+    let peer_port = host_and_port(&config.listen.peer).map_or(PEER_PORT, |(_, port)| port);
+    let member = RawMember {
+        id: 1,
+        name: raw.node.clone(),
+        durus: config.me().durus.clone(),
+        peer: format_host_port(LOOPBACK, peer_port),
+        http: config.listen.http.clone(),
+        ..RawMember::default()
+    };
+    let listen = RawListen { peer: None, http: None, ..raw.listen };
+    Ok(RawConfig { member: vec![member], listen, join: None, advertise: None, role: None, ..raw })
+}
+
+fn rename_current_file_to_first(directory: &Path) -> io::Result<()> {
+    let link = directory.join(CURRENT);
+    // Some programs copy a link as a file.
+    let current = link
+        .read_link()
+        .map_or(link, |target| directory.join(target.file_name().unwrap_or_default()));
+    if current.exists() {
+        fs::rename(current, directory.join(FIRST))?;
+    }
+    sync_dir(directory)
+}
+
+fn is_of_former_cluster(name: &str) -> bool {
+    let is_older_data = name != FIRST && generation_of(name.trim_end_matches(".crc")).is_some();
+    let has_ca_key = name.split(".replaced-").next() == Some(CA_DIRECTORY_NAME);
+    FORMER_FILE_NAMES.contains(&name) || is_older_data || has_ca_key || name.starts_with("sign-")
+}
+
+fn remove_entries(directory: &Path, is_removed: impl Fn(&str) -> bool) -> io::Result<()> {
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        if entry.file_name().to_str().is_some_and(&is_removed) {
+            let remove =
+                if entry.file_type()?.is_dir() { fs::remove_dir_all } else { fs::remove_file };
+            remove(entry.path())?;
+        }
+    }
+    sync_dir(directory)
+}
