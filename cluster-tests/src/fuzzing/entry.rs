@@ -59,7 +59,11 @@ pub fn run(bytes: &[u8]) {
     }
     let is_used = node
         .issuer
-        .redeem(&Redeem { secret: node.token.secret.clone(), public_key: bytes.to_vec().into() })
+        .redeem(&Redeem {
+            secret: node.token.secret.clone(),
+            public_key: bytes.to_vec().into(),
+            ..Redeem::default()
+        })
         .is_ok();
     assert_eq!(
         node.issuer.list().expect("list the invitations")[0].state,
@@ -89,7 +93,11 @@ pub(super) fn seeds() -> Vec<Seed> {
         ("path", Token { name: "../n2".into(), ..token.clone() }.encode_to_vec()),
         (
             "redeem",
-            request(Kind::Redeem(Redeem { secret: token.secret, public_key: key.clone().into() })),
+            request(Kind::Redeem(Redeem {
+                secret: token.secret,
+                public_key: key.clone().into(),
+                ..Redeem::default()
+            })),
         ),
         ("no-secret", request(Kind::Redeem(Redeem::default()))),
         ("refresh", request(Kind::Refresh(Refresh::default()))),

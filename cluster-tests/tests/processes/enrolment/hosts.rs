@@ -116,6 +116,11 @@ impl Hosts {
         }
     }
 
+    /// `cp` fails if a running node renames a temporary file at the wrong moment.
+    pub fn copy_while_running(&self, host: usize, from: &str, to: &str) {
+        wait::until_ok("a copy", || self.attempt(host, &format!("rm -rf {to}; cp -a {from} {to}")));
+    }
+
     pub fn serve(&mut self) -> Terminal {
         let node = self.start(0, SERVE);
         self.wait_until(0, "a master", |status| status.master.is_some());
@@ -274,6 +279,10 @@ impl Terminal {
 
     pub fn pid(&self) -> u32 {
         self.child.id()
+    }
+
+    pub fn is_running(&mut self) -> bool {
+        self.child.try_wait().unwrap().is_none()
     }
 
     pub fn wait_ended(&mut self) -> ExitStatus {

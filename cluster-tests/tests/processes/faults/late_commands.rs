@@ -94,7 +94,8 @@ fn a_late_cancel_does_not_cancel_the_next_pack() {
     cluster.wait_logged(master, "decision: pack start", 1);
     let late = scope(|scope| {
         let node = cluster.nodes[master].peer;
-        let line = format!("USER={LATE_USER} packmaster ctl pack --cancel --node {node}");
+        let line =
+            format!("USER={LATE_USER} packmaster ctl pack --cancel --timeout=1m --node {node}");
         let cluster = &cluster;
         let late = scope.spawn(move || cluster.type_line(&line));
         cluster.wait_for("the cancel to be on the line", |cluster| {

@@ -113,11 +113,11 @@ fn a_copy_from_before_the_cluster_grew_stops_when_a_member_reaches_it() {
         cluster.try_status_of(0).ok()?.node("n1").state.find("quarantined")
     });
     cluster.wait_logged(0, "start the node with an empty one", 1);
-    cluster.type_line(&cluster.advice(1, "cannot recover by itself")).done();
+    assert!(cluster.advice(1, "runs on an old copy").contains("member replace n1"));
     commit(&cluster, 1, b"without the copy");
-    let own_advice = cluster.wait_for("the same advice from the copy", |cluster| {
+    let own_advice = cluster.wait_for("the copy to name a node to ask", |cluster| {
         let advice = cluster.try_status_of(0).ok()?.next.join("\n");
-        advice.contains("cannot recover by itself").then_some(advice)
+        advice.contains("what to do about n1").then_some(advice)
     });
     assert!(!own_advice.contains("rescue") && !own_advice.contains("member add"), "{own_advice}");
     cluster.kill(0);
@@ -125,7 +125,7 @@ fn a_copy_from_before_the_cluster_grew_stops_when_a_member_reaches_it() {
     put_aside(&cluster, 0, "copy");
     cluster.wait_for("a master", |cluster| cluster.try_status().ok()?.master);
     cluster.launch(0);
-    cluster.type_line(&cluster.advice(1, "member replace n1")).done();
+    cluster.type_line(&cluster.advice(1, "n1 has another disk")).done();
     wait_members(&cluster, &["n1", "n2", "n3"]);
     cluster.finish();
 }

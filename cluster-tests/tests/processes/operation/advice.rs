@@ -57,10 +57,18 @@ fn advice_starts_a_node_that_does_not_answer() {
     cluster.kill(slave);
     cluster.kill(other);
     cluster.launch(other);
-    // Until the new process has connected to the master, it says the same about that node.
+    line(&cluster, other, &start);
+    cluster.launch(slave);
+    cluster.wait_healthy();
+
+    // No running process has heard the frozen node.
+    cluster.stop(slave);
+    [master, other].into_iter().for_each(|i| cluster.kill(i));
+    [master, other].into_iter().for_each(|i| cluster.launch(i));
     let ask = line(&cluster, other, &format!("{name} does not answer, and has not"));
     let peer = cluster.nodes[slave].peer.to_string();
     assert!(ask.starts_with(&format!("packmaster ctl status --node {peer}  #")), "{ask}");
+    cluster.kill(slave);
     let answer = cluster.type_line(&ask);
     assert!(answer.code != Some(0) && answer.stderr.contains(&peer), "{answer:?}");
     cluster.launch(slave);

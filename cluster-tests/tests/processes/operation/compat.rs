@@ -79,8 +79,18 @@ fn surface(program: &Path) -> BTreeSet<String> {
     let keys = example.lines().filter_map(|line| line.trim_start_matches("# ").split_once(" = "));
     lines.extend(keys.filter(|(key, _)| !key.contains(' ')).map(|(key, _)| format!("key {key}")));
     let file = "n1/current.durus";
+    // On a busy machine, one of the two programs may rightly report a slow disk for a while.
+    let (status, metrics) = cluster.wait_for("a cluster without problems", |cluster| {
+        let status: Value =
+            serde_json::from_str(&done(program, cluster, "ctl status --output json")).unwrap();
+        let metrics = page(cluster.nodes[0].http, "/metrics");
+        let is_well = run(program, cluster, "ctl status --check").status.success()
+            && status["problems"][0].is_null()
+            && !metrics.contains("packmaster_problem{");
+        is_well.then_some((status, metrics))
+    });
+    paths("json ctl status: ".into(), &status, &mut lines);
     for line in [
-        "status",
         "history",
         "generations",
         "member list",
@@ -103,7 +113,6 @@ fn surface(program: &Path) -> BTreeSet<String> {
         }
     }
     for line in [
-        "ctl status --check",
         "ctl dance",
         "ctl promote nobody",
         "ctl status --node 127.0.0.1:1",
@@ -123,7 +132,7 @@ fn surface(program: &Path) -> BTreeSet<String> {
             page(node.http, path).lines().next().unwrap()
         ));
     }
-    for line in page(cluster.nodes[0].http, "/metrics").lines() {
+    for line in metrics.lines() {
         lines.extend(line.strip_prefix("# TYPE ").map(|metric| format!("metric {metric}")));
         if let Some((name, labels)) = line.split_once('{').filter(|_| !line.starts_with('#')) {
             lines.extend(

@@ -58,6 +58,11 @@ fn an_older_file_with_another_hard_link_is_not_removed_for_space() {
     cluster.wait_for("the other file to go", |cluster| {
         (!generations_on_disk(cluster).contains(&2)).then_some(())
     });
+    // The space is free only when the node has also closed the file.
+    cluster.wait_for("its space", |_| {
+        let disk = rustix::fs::statvfs(node.small_disk().path()).unwrap();
+        (disk.f_bavail * disk.f_frsize > 11 << 20).then_some(())
+    });
     node.small_disk().fill(0);
     wait_until_refused(&cluster);
     check_only_reads(node.durus);

@@ -1,0 +1,170 @@
+//! On a host whose sites are copied, moved and put into containers at random, no command reads or changes another
+//! database than the one that its place or its arguments name.
+
+use cluster_tests::disks::{FileSystem, SmallDisk};
+use cluster_tests::stock;
+use packmaster_sim::rng::Rng;
+use std::process::Command;
+
+use super::hosts::{Hosts, Terminal};
+use super::right_database::{get, set, start};
+
+const SITES_MAX: usize = 4;
+
+struct Site {
+    directory: String,
+    port: usize,
+    node: Option<Terminal>,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Step {
+    Copy,
+    Start,
+    /// The container shares the network, and has the site at the path of the host's first site.
+    StartInContainer,
+    Stop,
+    Move,
+}
+
+struct RandomHost {
+    sites: Vec<Site>,
+    hosts: Hosts,
+}
+
+impl RandomHost {
+    fn possible_steps(&self, index: usize) -> Vec<Step> {
+        let mut steps = match (&self.sites[index].node, index) {
+            (Some(_), _) => vec![Step::Stop],
+            (None, 0) => vec![Step::Start],
+            (None, _) => vec![Step::Start, Step::StartInContainer, Step::Move],
+        };
+        steps.extend((self.sites.len() < SITES_MAX).then_some(Step::Copy));
+        steps
+    }
+
+    fn take(&mut self, step: Step, index: usize) {
+        let (directory, port) = (self.sites[index].directory.clone(), self.sites[index].port);
+        println!("{step:?} {directory}");
+        let serve = format!("packmaster serve --file shop.durus --port {port}");
+        match step {
+            Step::Copy => {
+                let number = self.sites.len();
+                let copy = format!("site{number}");
+                self.hosts.copy_while_running(0, &directory, &copy);
+                self.sites.push(Site { directory: copy, port: 2972 + 30 * number, node: None });
+            }
+            Step::Start => self.start(index, &format!("env -C {directory} {serve}")),
+            Step::StartInContainer => {
+                let lines = format!("mount --bind {directory} site0; cd site0; exec {serve}");
+                self.start(
+                    index,
+                    &format!("unshare --mount --pid --mount-proc --kill-child sh -ec '{lines}'"),
+                );
+            }
+            Step::Stop => {
+                self.hosts.type_in(0, &format!("cd {directory}; packmaster serve --stop"));
+                self.sites[index].node.take().unwrap().wait_ended();
+            }
+            Step::Move => {
+                self.hosts.type_in(0, &format!("mv {directory} {directory}-moved"));
+                self.sites[index].directory += "-moved";
+            }
+        }
+    }
+
+    /// A running site's value is its port.
+    fn start(&mut self, index: usize, line: &str) {
+        self.sites[index].node = Some(start(&mut self.hosts, 0, line));
+        let port = self.sites[index].port.to_string();
+        self.hosts.type_in(0, &set(&port, &port));
+    }
+
+    fn check_commands(&mut self, rng: &mut Rng) {
+        for Site { directory, port, node } in &self.sites {
+            let (place, option) = match rng.index(3) {
+                0 => (directory.clone(), String::new()),
+                1 => (format!("{directory}/shop.packmaster/tls"), String::new()),
+                _ => ("site0".to_owned(), format!("--data ../{directory}/shop.packmaster")),
+            };
+            let command = |words| format!("env -C {place} packmaster {words} {option}");
+            let backup = command("ctl backup -") + " >seen.durus";
+            if node.is_some() {
+                assert_eq!(
+                    self.hosts.type_in(0, &format!("{backup}; {}", get("seen.durus"))),
+                    port.to_string(),
+                    "{backup}"
+                );
+            } else {
+                for line in [backup, command("ctl pause"), command("serve --stop")] {
+                    self.hosts.attempt(0, &line).expect_err(&line);
+                }
+            }
+        }
+        assert!(self.sites.iter_mut().flat_map(|site| &mut site.node).all(Terminal::is_running));
+    }
+}
+
+/// An odd seed begins with an imported file, and an even one with an empty database.
+fn run(seed: u64, step_count: usize) {
+    let Some(hosts) = Hosts::new() else { return };
+    run_on(hosts, seed, step_count);
+}
+
+fn run_on(hosts: Hosts, seed: u64, step_count: usize) -> Hosts {
+    println!("seed {seed}");
+    hosts.type_in(0, "mkdir site0");
+    if seed % 2 == 1 {
+        hosts.type_in(0, &set("site0/shop.durus", "'stock'"));
+    }
+    let mut host = RandomHost {
+        sites: vec![Site { directory: "site0".into(), port: 2972, node: None }],
+        hosts,
+    };
+    host.take(Step::Start, 0);
+    let mut rng = Rng::new(seed);
+    for _ in 0..step_count {
+        let index = rng.index(host.sites.len());
+        let steps = host.possible_steps(index);
+        host.take(steps[rng.index(steps.len())], index);
+        host.check_commands(&mut rng);
+    }
+    host.hosts
+}
+
+#[test]
+fn commands_stay_with_their_site_that_was_imported() {
+    run(1, 12);
+}
+
+#[test]
+fn commands_stay_with_their_site_that_began_empty() {
+    run(2, 12);
+}
+
+#[test]
+#[ignore = "the long run"]
+fn long_run_commands_stay_with_their_site() {
+    (3..11).for_each(|seed| run(seed, 25));
+}
+
+/// On both, the device of a file differs from the one that `/proc` shows.
+#[test]
+#[ignore = "the long run"]
+fn long_run_commands_stay_with_their_site_on_btrfs_and_overlayfs() {
+    if !FileSystem::Btrfs.is_available("random hosts") {
+        return;
+    }
+    let Some(hosts) = Hosts::new() else { return };
+    let home = hosts.path(0, "");
+    let btrfs = SmallDisk::mount_as(FileSystem::Btrfs, &home, 1024).unwrap();
+    let hosts = run_on(hosts, 1, 16);
+    hosts.type_in(0, "rm -r site*; mkdir upper work");
+    let layers = "lowerdir=../host 1,upperdir=upper,workdir=work";
+    let mut mount = Command::new("mount");
+    stock::run(mount.args(["-t", "overlay", "overlay", "-o", layers, "."]).current_dir(&home))
+        .unwrap();
+    let _hosts = run_on(hosts, 2, 16);
+    stock::run(Command::new("umount").arg("-l").arg(&home)).unwrap();
+    drop(btrfs);
+}
