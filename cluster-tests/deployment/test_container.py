@@ -6,6 +6,7 @@ import json
 import os
 import shutil
 
+import guide
 import image
 from common import BINARY, DEPLOY, Scene, attempt, need, run, shell, step, wait_for
 
@@ -13,6 +14,16 @@ NAMES = ['n1', 'n2', 'n3']
 PORTS = {name: 25972 + i for i, name in enumerate(NAMES)}
 ADDRESSES = [f'127.0.0.1:{port}' for port in PORTS.values()]
 COMPOSE = 'docker compose' if shutil.which('docker') and attempt('docker', 'compose', 'version').returncode == 0 else 'docker-compose'
+# Stands for Compose in the guide's commands. Each `up` must find three nodes that serve, and replace one container.
+ONE_AT_A_TIME = f'''
+    one_at_a_time() {{
+        if [ "$1" != up ]; then {COMPOSE} "$@"; return; fi
+        before=$({COMPOSE} ps -q)
+        for container in $before; do docker exec $container packmaster ctl probe ready; done
+        {COMPOSE} "$@"
+        [ "$({COMPOSE} ps -q | grep -cvF "$before")" = 1 ]
+    }}
+'''
 
 
 class Project:
@@ -171,11 +182,28 @@ def with_tokens(scene, tag):
     def wait_healthy():
         wait_for('three voters', lambda: json.loads(compose('exec -T n1 packmaster status --json'))['survives_failures'] == 1)
 
-    guide = (DEPLOY / 'guides/containers.md').read_text().replace('docker compose', COMPOSE)
+    def containers() -> set[str]:
+        return set(compose('ps -q').split())
+
+    def check_up_changes_nothing() -> None:
+        before = containers()
+        compose('up -d')
+        assert containers() == before, f'a plain `up -d` has replaced {len(before - containers())} containers'
+
+    def follow(block: str, program: str = COMPOSE, cwd: os.PathLike = DEPLOY / 'container') -> None:
+        shell(ONE_AT_A_TIME + block.replace('docker compose', program), cwd=cwd, env=env)
+
+    create, drop_tokens, _ = guide.commands('containers.md', 'Three nodes with Compose')
     try:
-        shell(guide[guide.index('    cd deploy/container'):].split('\n\n')[0], cwd=DEPLOY.parent, env=env)
+        follow(create, cwd=DEPLOY.parent)
+        follow(drop_tokens, 'one_at_a_time')
         wait_healthy()
+        check_up_changes_nothing()
         writers = scene.writers(ADDRESSES, name='invited')
+        before = containers()
+        follow(guide.commands('containers.md', 'Replace the containers')[0], 'one_at_a_time')
+        assert not before & containers(), 'a container was not replaced'
+        check_up_changes_nothing()
         compose('up -d --force-recreate n1 n3')
         wait_healthy()
         writers.wait_for_progress()
@@ -188,8 +216,9 @@ def with_tokens(scene, tag):
         wait_for('the refusal', lambda: 'needs a token' in compose('logs --no-color n1'))
         compose('start n2 n3')
         wait_for('a master', lambda: compose('exec -T n2 packmaster ctl probe ready') is not None)
-        shell(guide[guide.index(f'    TOKEN=$({COMPOSE} exec -T n2'):].split('\n\n')[0], cwd=DEPLOY / 'container', env=env)
+        follow(guide.commands('containers.md', 'Replace a lost volume')[0])
         wait_healthy()
+        check_up_changes_nothing()
         writers.wait_for_progress()
         writers.check(*ADDRESSES)
     finally:

@@ -1,251 +1,206 @@
-"""deploy/kubernetes, without Kubernetes.
+"""The commands of deploy/guides/kubernetes.md on a real kubelet, while stock clients commit through the sidecar.
 
-The manifest is checked against the schemas of the API. Then Docker runs its pods: with their arguments, configuration, users,
-mounts, file modes, names in DNS and probes, all taken from the manifest. Needs a running Docker Engine and readelf.
+Needs a running Docker Engine and readelf for the image, and what `kube check` asks for.
 """
-import copy
-import itertools
+import json
 import os
+import re
+import subprocess
+import sys
+import tarfile
+import time
+from datetime import datetime
+from pathlib import Path
 
-import kubernetes_validate
-import yaml
+import guide
+from common import Scene, Writers, attempt, step, wait_for
+from durus.connection import Connection
+from durus.file_storage import FileStorage
+from kube_cluster import PODS, SIDECAR, Cluster, check_undisturbed, client, commands
+from kube_machine import need_kubelet
 
-import image
-from common import BINARY, DEPLOY, Scene, attempt, http, run, step, wait_for
-
-# The oldest and the newest one that cluster-tests/TESTING.md names.
-VERSIONS = ['1.25', '1.37']
-DOMAIN = 'shop.svc.cluster.local'
-CRL_SECRET = 'packmaster-crl'
-OBJECTS = list(yaml.safe_load_all((DEPLOY / 'kubernetes/packmaster.yaml').read_text()))
-KUSTOMIZATION = yaml.safe_load((DEPLOY / 'kubernetes/kustomization.yaml').read_text())
-
-
-def find(kind, name):
-    [found] = [it for it in OBJECTS if (it['kind'], it['metadata']['name']) == (kind, name)]
-    return found
+S3_PORT = 9000
 
 
-SET = find('StatefulSet', 'packmaster')['spec']
-POD = SET['template']['spec']
-[CONTAINER] = POD['containers']
-PORTS = {port['name']: port['containerPort'] for port in CONTAINER['ports']}
-NAMES = [f'packmaster-{i}' for i in range(SET['replicas'])]
+def install(cluster: Cluster) -> None:
+    cluster.follow('Install')
+    cluster.wait_healthy()
+    arguments = cluster.get(f'pod {PODS[0]}')['spec']['containers'][0]['args'][1:]
+    words = ' '.join(arguments).replace('$(POD)', PODS[0]).removeprefix('--config=')
+    checked = cluster.kubectl(f'exec {PODS[0]} -- packmaster config check {words}')
+    assert 'note:' not in checked, checked
 
 
-def check_schemas():
-    for version in VERSIONS:
-        for it in OBJECTS:
-            assert kubernetes_validate.validate(it, version, strict=True).startswith(version)
-    misspelt = copy.deepcopy(find('StatefulSet', 'packmaster'))
-    misspelt['spec']['template']['spec']['containers'][0]['readinesProbe'] = {}
-    try:
-        kubernetes_validate.validate(misspelt, VERSIONS[-1], strict=True)
-    except kubernetes_validate.ValidationError:
-        return
-    raise AssertionError('the check accepts unknown fields')
+def begin_from_a_file(cluster: Cluster) -> None:
+    storage = FileStorage(str(cluster.home / 'shop.durus'))
+    stock = Connection(storage)
+    # Larger than the buffers of `kubectl exec`, and with all values of a byte.
+    for content in os.urandom(3 << 20), 'stock':
+        stock.get_root()['state'] = content
+        stock.commit()
+    storage.close()
+    cluster.follow('Begin from an existing Durus file')
+    assert 'Ready' in cluster.follow('Connect an application')
+    for address in SIDECAR, f'{cluster.get("service packmaster")["spec"]["clusterIP"]}:2972':
+        assert client(cluster, 'print(root["state"])', address) == 'stock'
 
 
-def values_of(tree, key):
-    if isinstance(tree, dict) and key in tree:
-        yield tree[key]
-    for child in tree.values() if isinstance(tree, dict) else tree if isinstance(tree, list) else []:
-        yield from values_of(child, key)
+def delete_the_master(cluster: Cluster) -> None:
+    master = cluster.status()['master']
+    cluster.kubectl(f'delete pod {master}')
+    wait_for('the new pod', lambda: cluster.kubectl(f'exec {master} -- packmaster ctl probe ready'))
+    served = time.time()
+    started = datetime.fromisoformat(cluster.kubectl(f'logs --timestamps {master}')[:23] + '+00:00').timestamp()
+    step(f'the master {master} was deleted; its new pod has served {served - started:.1f} s after its start')
+    cluster.wait_healthy()
 
 
-def check_references():
-    """What no schema knows."""
-    services = [it['spec'] for it in OBJECTS if it['kind'] == 'Service']
-    for selector in [*values_of(OBJECTS, 'matchLabels'), *values_of(services, 'selector')]:
-        assert selector in [SET['template']['metadata']['labels'], {'packmaster-client': 'true'}], selector
-    assert all(PORTS[port['targetPort']] == port['port'] for service in services for port in service['ports'])
-    assert set(values_of(find('NetworkPolicy', 'packmaster'), 'port')) == set(PORTS)
-    peers = find('Service', SET['serviceName'])['spec']
-    assert (peers['clusterIP'], peers['publishNotReadyAddresses'], SET['podManagementPolicy']) == ('None', True, 'Parallel')
-    assert not list(values_of(POD, 'emptyDir')), 'kubectl drain refuses such pods'
-    assert [it['name'] for it in KUSTOMIZATION['images']] == [CONTAINER['image']]
+def check_stable_addresses(cluster: Cluster) -> None:
+    """Each member's address is that of a Service, so an answer from a DNS cache is still right for a new pod."""
+    for node in cluster.status()['nodes']:
+        found = cluster.shell(f'getent hosts {node["addresses"]["peer"].split(":")[0]}').split()[0]
+        assert found == cluster.get(f'service {node["name"]}')['spec']['clusterIP'], node
 
 
-def deleted_by_update(spec: dict, ready: list[bool]) -> set[int]:
-    """The pods that the controller deletes when the template changes, without the feature gate MaxUnavailableStatefulSet."""
-    if spec['updateStrategy']['type'] == 'OnDelete':
-        return set()
-    # Only OrderedReady waits for pods with lower numbers.
-    return {len(ready) - 1} if spec['podManagementPolicy'] == 'Parallel' or all(ready) else set()
+def kill_the_master(cluster: Cluster) -> None:
+    master = cluster.status()['master']
+    step(f'the master {master} is killed')
+    [process] = [path for path in cluster.processes('node') if f'node={master}' in (path / 'cmdline').read_text()]
+    cluster.shell(f'kill -KILL {process.name}')
+    wait_for('its restart', lambda: cluster.get(f'pod {master}')['status']['containerStatuses'][0]['restartCount'])
+    cluster.wait_healthy()
 
 
-def may_evict(ready: list[bool], pod: int) -> bool:
-    """The answer of the eviction API."""
-    needed = SET['replicas'] - find('PodDisruptionBudget', 'packmaster')['spec']['maxUnavailable']
-    return sum(ready) - ready[pod] >= needed
+def bad_update(cluster: Cluster) -> None:
+    step('a bad update stops at the first pod, and is undone')
+
+    def evict(pod: str) -> subprocess.CompletedProcess[str]:
+        eviction = json.dumps({'apiVersion': 'policy/v1', 'kind': 'Eviction', 'metadata': {'name': pod}})
+        path = f'/api/v1/namespaces/default/pods/{pod}/eviction'
+        return attempt(*cluster.within(), 'kubectl', 'create', '--raw', path, '-f', '-', input=eviction)
+
+    manifest = cluster.home / 'packmaster.yaml'
+    good, before = manifest.read_text(), cluster.pod_ids()
+    manifest.write_text(good.replace('--set=node=', '--set=nodde='))
+    cluster.kubectl('apply -k .')
+    wait_for('the eviction', lambda: evict(PODS[0]).returncode == 0)
+    wait_for('the failed start', lambda: 'nodde' in cluster.kubectl(f'logs {PODS[0]}'))
+    assert 'disruption budget' in evict(PODS[1]).stderr
+    manifest.write_text(good)
+    cluster.kubectl('apply -k .')
+    cluster.kubectl(f'delete pod {PODS[0]}')
+    cluster.wait_healthy()
+    assert len(before & cluster.pod_ids()) == 2, '`kubectl apply` has replaced a pod'
 
 
-def update_keeps_majority(spec: dict) -> bool:
-    for ready in itertools.product([True, False], repeat=len(NAMES)):
-        taken = deleted_by_update(spec, list(ready)) | {pod for pod in range(len(NAMES)) if may_evict(list(ready), pod)}
-        if any(ready[pod] and 2 * (sum(ready) - 1) <= len(NAMES) for pod in taken):
-            return False
-    return True
+def replace_a_volume(cluster: Cluster) -> None:
+    before = cluster.status()['nodes'][2]['disk_id']
+    cluster.follow('Replace a volume')
+    cluster.wait_healthy()
+    assert cluster.status()['nodes'][2]['disk_id'] != before
 
 
-def check_updates() -> None:
-    assert update_keeps_majority(SET)
-    assert not update_keeps_majority(dict(SET, updateStrategy={'type': 'RollingUpdate'})), 'the check accepts anything'
-    assert not list(values_of(POD, 'subPath')), 'such a mount never gets changed files'
-    guide = (DEPLOY / 'guides/kubernetes.md').read_text()
-    assert 'rollout status' not in guide, 'it fails with OnDelete'
-    assert f'kubectl create secret generic {CRL_SECRET} --from-file=certs/crl.pem' in guide
+def change_certificates(cluster: Cluster) -> None:
+    def admits(pod: str) -> bool:
+        words = f'packmaster ctl status --node {pod}:3972 --tls certs/admin-ann'.split()
+        return attempt(*cluster.within(), *words, cwd=cluster.home).returncode == 0
+
+    def serials() -> set[str]:
+        return {node['certificate']['serial'] for node in cluster.status()['nodes']}
+
+    cluster.shell('packmaster cert admin ann --role admin')
+    assert all(map(admits, PODS))
+    before = serials()
+    cluster.follow('Certificates')
+    wait_for('the new certificates', lambda: not before & serials())
+    wait_for('all pods to refuse ann', lambda: not any(map(admits, PODS)))
+    wait_for('the proxy', lambda: 'use the changed files' in cluster.kubectl('logs deployment/shop -c proxy'))
 
 
-def make_directory(path):
-    """A volume as the kubelet hands it over: it belongs to root, and is open to `fsGroup`."""
-    path.mkdir(exist_ok=True)
-    os.chown(path, 0, POD['securityContext']['fsGroup'])
-    path.chmod(0o2775)
-    return path
+def inspect(cluster: Cluster) -> None:
+    verified = cluster.follow('Verify the files')
+    assert all(pod in verified for pod in PODS), verified
+    cluster.follow('Collect a support bundle')
+    with tarfile.open(cluster.home / 'support.tar') as bundle:
+        names = bundle.getnames()
+    assert all(any(f'{pod}/log' in name for name in names) for pod in PODS), names
 
 
-def project(path, files, mode):
-    """Writes a ConfigMap or Secret as the kubelet does: all files change at once, through the link `..data`."""
-    version = path / f'..{len(os.listdir(path))}'
-    version.mkdir()
-    for name, text in files.items():
-        (version / name).write_text(text)
-        (version / name).chmod(mode | 0o440)
-        if not (path / name).is_symlink():
-            (path / name).symlink_to(f'..data/{name}')
-    (path / '..new').symlink_to(version.name)
-    (path / '..new').rename(path / '..data')
+def back_up_and_restore(cluster: Cluster, stopped: Writers) -> None:
+    # The guide's commands must also work at a slave.
+    if cluster.status()['master'] == PODS[0]:
+        cluster.kubectl(f'exec {PODS[0]} -- packmaster ctl promote {PODS[1]}')
+    assert 'complete and verified' in cluster.follow('Back up to your machine')
+    client(cluster, 'root["state"] = "wrong"; del root["writers"]')
+    for block, state in zip(commands('Restore a backup'), ['wrong', 'stock'], strict=True):
+        cluster.shell(block)
+        assert client(cluster, 'print(root["state"])') == state
+    stopped.check(SIDECAR)
 
 
-class Pods:
-    def __init__(self, scene):
-        self.scene, self.tag, self.containers = scene, image.build(scene), {}
-        run('docker', 'network', 'create', self.tag)
-        scene.callback(run, 'docker', 'network', 'rm', self.tag)
-        self.cert('init', 'shop')
-        for name in NAMES:
-            self.cert('node', name)
-        for volume in POD['volumes']:
-            make_directory(scene.home / volume['name'])
-        self.apply()
-
-    def cert(self, *words):
-        run(BINARY, 'cert', *words, cwd=self.scene.home)
-
-    def secret(self, source: dict) -> dict[str, str]:
-        """The files of a secret, as kustomize or the command of the guide makes it."""
-        lists = {secret['name']: secret['files'] for secret in KUSTOMIZATION['secretGenerator']}
-        if (self.scene.home / 'certs/crl.pem').exists():
-            lists[CRL_SECRET] = ['crl.pem=certs/crl.pem']
-        assert source['name'] in lists or source.get('optional'), 'the pod would wait for this secret'
-        pairs = (line.split('=') for line in lists.get(source['name'], []))
-        return {key: (self.scene.home / file).read_text() for key, file in pairs}
-
-    def apply(self):
-        for volume in POD['volumes']:
-            if source := volume.get('configMap'):
-                files = find('ConfigMap', source['name'])['data']
-            else:
-                source = volume['projected']
-                files = {key: text for part in source['sources'] for key, text in self.secret(part['secret']).items()}
-            project(self.scene.home / volume['name'], files, source.get('defaultMode', 0o644))
-
-    def mount(self, name, mount):
-        source = self.scene.home / mount['name']
-        if mount['name'] in [claim['metadata']['name'] for claim in SET['volumeClaimTemplates']]:
-            source = make_directory(source.with_suffix(f'.{name}'))
-        return f'--mount=type=bind,source={source},target={mount["mountPath"]},readonly={mount.get("readOnly", False)}'
-
-    def start(self, name):
-        pod, own = POD['securityContext'], CONTAINER['securityContext']
-        fields = {'metadata.name': name}
-        env = {it['name']: it['value'] if 'value' in it else fields[it['valueFrom']['fieldRef']['fieldPath']]
-               for it in CONTAINER['env']}
-        self.containers[name] = image.start(
-            self.scene, name, f'--network={self.tag}', f'--hostname={name}', '--no-healthcheck',
-            f'--network-alias={name}.{SET["serviceName"]}.{DOMAIN}', f'--dns-search={DOMAIN}', '--dns-option=ndots:5',
-            f'--user={pod["runAsUser"]}:{pod["runAsGroup"]}', f'--group-add={pod["fsGroup"]}',
-            f'--read-only={own["readOnlyRootFilesystem"]}', *(f'--cap-drop={it}' for it in own['capabilities']['drop']),
-            f'--security-opt=no-new-privileges:{not own["allowPrivilegeEscalation"]}',
-            *(self.mount(name, mount) for mount in CONTAINER['volumeMounts']),
-            *(f'--env={key}={value}' for key, value in env.items()),
-            self.tag, *(word.replace('$(POD)', env['POD']) for word in CONTAINER['args']))
-
-    def delete(self, name):
-        run('docker', 'stop', f'--time={POD["terminationGracePeriodSeconds"]}', self.containers[name])
-        assert image.inspect(self.containers[name])['State']['ExitCode'] == 0
-
-    def address(self, name, port):
-        return f'{image.address(self.containers[name])}:{PORTS[port]}'
-
-    def probe(self, name, probe):
-        get = CONTAINER[probe]['httpGet']
-        return http(f'http://{self.address(name, get["port"])}{get["path"]}')[0] == 200
-
-    def may_evict(self, name: str, down: str = '') -> bool:
-        return may_evict([pod != down and self.probe(pod, 'readinessProbe') for pod in NAMES], NAMES.index(name))
-
-    def admits(self, name: str, administrator: str) -> bool:
-        certificate = self.scene.home / f'certs/admin-{administrator}'
-        return attempt(BINARY, 'ctl', 'status', '--node', self.address(name, 'peer'), '--tls', certificate).returncode == 0
-
-    def wait_ready(self, *names):
-        wait_for('ready pods', lambda: all(self.probe(name, 'readinessProbe') for name in names))
+def lose_two_volumes(cluster: Cluster, stopped: Writers) -> None:
+    cluster.wait_healthy()
+    cluster.kubectl('delete pvc data-packmaster-0 data-packmaster-2 --wait=false')
+    cluster.kubectl('delete pod packmaster-0 packmaster-2')
+    cluster.kubectl('wait --for=condition=Ready=false --timeout=2m pod/packmaster-1')
+    cluster.follow('Two volumes are lost')
+    check_in_new_application(cluster, stopped)
 
 
-def main():
-    check_schemas()
-    check_references()
-    check_updates()
-    step('the manifest fits the schemas')
+def lose_all_volumes(cluster: Cluster, stopped: Writers) -> None:
+    before = cluster.status()['cluster_id']
+    cluster.follow('All volumes are lost')
+    assert cluster.status()['cluster_id'] != before
+    check_in_new_application(cluster, stopped)
+
+
+def check_in_new_application(cluster: Cluster, stopped: Writers) -> None:
+    cluster.wait_healthy()
+    wait_for('the end of the old application', lambda: len(cluster.processes('proxy')) == 1)
+    stopped.python = [*cluster.in_application(), sys.executable, '-B']
+    stopped.check(SIDECAR)
+
+
+def archive(cluster: Cluster) -> None:
+    writers = cluster.writers('archived')
+    create_secret, set_url, verify = commands('Set up the archive')
+    variables = guide.section('kubernetes.md', 'Set up the archive').split('```')[1].removeprefix('text\n')
+    endpoint = f'AWS_ENDPOINT=http://127.0.0.1:{S3_PORT}\nAWS_ALLOW_HTTP=true\n'
+    (cluster.home / 'certs/s3.env').write_text(variables + endpoint)
+    cluster.shell(create_secret)
+    cluster.update()
+    nodes = cluster.processes('node')
+    # A node without these variables would look for Amazon's servers.
+    assert all('AWS_ENDPOINT=http://127.0.0.1' in (node / 'environ').read_text() for node in nodes)
+    cluster.scene.spawn('s3', sys.executable, Path(__file__).with_name('kube_s3.py'), S3_PORT,
+                        *(node / 'ns/net' for node in nodes))
+    wait_for('S3', lambda: 'ready' in (cluster.scene.home / 's3.log').read_text().split())
+    cluster.shell(set_url)
+    check_undisturbed(writers)
+    seq = max(node['seq'] for node in cluster.status(cluster.status()['master'])['nodes'])
+    wait_for('the upload', lambda: (cluster.status()['backups']['archive'] or {}).get('seq') == seq)
+    assert re.search(rf'\b{seq}\b', cluster.shell(verify))
+    client(cluster, 'del root["writers"]')
+    cluster.shell(commands('Restore from the archive')[0].replace('1234', str(seq)))
+    writers.check(SIDECAR)
+
+
+def main() -> None:
+    need_kubelet()
     with Scene('kubernetes') as scene:
-        pods = Pods(scene)
-        step('a pod alone is alive, but not ready')
-        pods.start(NAMES[0])
-        wait_for('the start', lambda: pods.probe(NAMES[0], 'startupProbe'))
-        assert pods.probe(NAMES[0], 'livenessProbe') and not pods.probe(NAMES[0], 'readinessProbe')
-        for name in NAMES[1:]:
-            pods.start(name)
-        pods.wait_ready(*NAMES)
-        run('docker', 'exec', pods.containers[NAMES[0]], 'packmaster', 'ctl', 'status')
-        writers = scene.writers([pods.address(name, 'durus') for name in NAMES])
-
-        step('an update by evictions')
-        for name in reversed(NAMES):
-            wait_for('the eviction', lambda: pods.may_evict(name))
-            pods.delete(name)
-            assert not any(pods.may_evict(other, down=name) for other in NAMES if other != name)
-            pods.start(name)
-            pods.wait_ready(name)
+        cluster = Cluster(scene)
+        install(cluster)
+        check_stable_addresses(cluster)
+        begin_from_a_file(cluster)
+        writers = cluster.writers('w')
+        for event in (delete_the_master, kill_the_master, bad_update, replace_a_volume, change_certificates, inspect):
+            event(cluster)
             writers.wait_for_progress()
-
-        step('a renewed certificate in the secret')
-        pods.cert('renew', NAMES[0])
-        pods.apply()
-        wait_for('the new files', lambda: 'use the changed files' in image.log(pods.containers[NAMES[0]]))
-        assert 'claims to be' not in ''.join(map(image.log, pods.containers.values()))
-        words = [word.replace('$(POD)', NAMES[0]).removeprefix('--config=') for word in CONTAINER['args'][1:]]
-        image.check_configuration(pods.containers[NAMES[0]], *words)
-        step(writers.check(*(pods.address(name, 'durus') for name in NAMES)))
-
-        step('the first revocation list, and a changed one')
-        for administrator in 'ann', 'bob':
-            pods.cert('admin', administrator, '--role', 'admin')
-            wait_for(f'all pods to admit {administrator}', lambda: all(pods.admits(name, administrator) for name in NAMES))
-            pods.cert('revoke', administrator)
-            pods.apply()
-            wait_for(f'all pods to refuse {administrator}', lambda: not any(pods.admits(name, administrator) for name in NAMES))
-
-        step('all pods stop, and start again')
-        for name in NAMES[1:]:
-            pods.delete(name)
-        wait_for('the last pod to be unready', lambda: not pods.probe(NAMES[0], 'readinessProbe'))
-        assert pods.probe(NAMES[0], 'livenessProbe')
-        pods.delete(NAMES[0])
-        for name in NAMES:
-            pods.start(name)
-        pods.wait_ready(*NAMES)
+        check_undisturbed(writers)
+        back_up_and_restore(cluster, writers)
+        lose_two_volumes(cluster, writers)
+        lose_all_volumes(cluster, writers)
+        archive(cluster)
 
 
 main()

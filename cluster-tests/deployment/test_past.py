@@ -60,7 +60,7 @@ def lost_disk(site):
     assert 'Mount its disk' in fails(host, join)
     succeeds(host, 'sudo ' + re.search('If n3 was a service, run `(.*?)`', (DEPLOY / 'guides/trouble.md').read_text())[1])
     printed = succeeds(host, join)
-    admit = block(DEPLOY / 'guides/trouble.md', 'Admit that disk from another node')
+    admit = block(DEPLOY / 'guides/trouble.md', 'Admit it from another node')
     assert f'on the host of n1 (10.0.0.1):\nnext: {admit}' in printed and 'Ready' not in printed, printed
     succeeds(site.db1, f'sudo {admit}')
     host.power_off()

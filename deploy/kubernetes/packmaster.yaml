@@ -2,7 +2,8 @@
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: packmaster
+  # If the namespace has an earlier ConfigMap `packmaster`, the nodes use that one; see `volumes` below.
+  name: packmaster-config
   labels: {app.kubernetes.io/name: packmaster}
 data:
   # The StatefulSet sets `node`, `tls.cert` and `tls.key`.
@@ -26,25 +27,67 @@ data:
     [[member]]
     id = 1
     name = "packmaster-0"
-    durus = "packmaster-0.packmaster-peers:2972"
-    peer = "packmaster-0.packmaster-peers:3972"
-    http = "packmaster-0.packmaster-peers:4972"
+    durus = "packmaster-0:2972"
+    peer = "packmaster-0:3972"
+    http = "packmaster-0:4972"
 
     [[member]]
     id = 2
     name = "packmaster-1"
-    durus = "packmaster-1.packmaster-peers:2972"
-    peer = "packmaster-1.packmaster-peers:3972"
-    http = "packmaster-1.packmaster-peers:4972"
+    durus = "packmaster-1:2972"
+    peer = "packmaster-1:3972"
+    http = "packmaster-1:4972"
 
     [[member]]
     id = 3
     name = "packmaster-2"
-    durus = "packmaster-2.packmaster-peers:2972"
-    peer = "packmaster-2.packmaster-peers:3972"
-    http = "packmaster-2.packmaster-peers:4972"
+    durus = "packmaster-2:2972"
+    peer = "packmaster-2:3972"
+    http = "packmaster-2:4972"
 ---
-# Gives each pod its name in DNS.
+# One Service for each pod. Nodes accept a member only when it answers at its address. A new pod has a new IP address,
+# which DNS caches hide for up to 30 s, but the IP address of a Service stays the same.
+apiVersion: v1
+kind: Service
+metadata:
+  name: packmaster-0
+  labels: {app.kubernetes.io/name: packmaster}
+spec:
+  # A node becomes ready only after it has found the others.
+  publishNotReadyAddresses: true
+  selector: {statefulset.kubernetes.io/pod-name: packmaster-0}
+  ports:
+    - {name: durus, port: 2972, targetPort: durus}
+    - {name: peer, port: 3972, targetPort: peer}
+    - {name: http, port: 4972, targetPort: http}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: packmaster-1
+  labels: {app.kubernetes.io/name: packmaster}
+spec:
+  publishNotReadyAddresses: true
+  selector: {statefulset.kubernetes.io/pod-name: packmaster-1}
+  ports:
+    - {name: durus, port: 2972, targetPort: durus}
+    - {name: peer, port: 3972, targetPort: peer}
+    - {name: http, port: 4972, targetPort: http}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: packmaster-2
+  labels: {app.kubernetes.io/name: packmaster}
+spec:
+  publishNotReadyAddresses: true
+  selector: {statefulset.kubernetes.io/pod-name: packmaster-2}
+  ports:
+    - {name: durus, port: 2972, targetPort: durus}
+    - {name: peer, port: 3972, targetPort: peer}
+    - {name: http, port: 4972, targetPort: http}
+---
+# Gives the pods names such as packmaster-0.packmaster-peers. Clusters from earlier manifests use them as addresses.
 apiVersion: v1
 kind: Service
 metadata:
@@ -52,7 +95,6 @@ metadata:
   labels: {app.kubernetes.io/name: packmaster}
 spec:
   clusterIP: None
-  # A node becomes ready only after it has found the others.
   publishNotReadyAddresses: true
   selector: {app.kubernetes.io/name: packmaster}
   ports:
@@ -164,6 +206,9 @@ spec:
             # The socket for ctl goes into the data directory. An emptyDir for it would stop `kubectl drain`.
             - {name: RUNTIME_DIRECTORY, value: ""}
             - {name: PACKMASTER_NODES, value: /var/lib/packmaster/data/ctl.sock}
+          envFrom:
+            # AWS_ACCESS_KEY_ID and related variables, for the archive.
+            - secretRef: {name: packmaster-s3, optional: true}
           ports:
             - {name: durus, containerPort: 2972}
             - {name: peer, containerPort: 3972}
@@ -190,6 +235,8 @@ spec:
           # No limit for the processor: a throttled master looks dead, and is replaced.
           resources:
             requests: {cpu: 500m, memory: 1Gi}
+            # It also limits the size of a commit; see guides/kubernetes.md#set-the-memory-limits.
+            limits: {memory: 1Gi}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -198,9 +245,15 @@ spec:
             - {name: data, mountPath: /var/lib/packmaster}
             - {name: config, mountPath: /etc/packmaster/config, readOnly: true}
             - {name: tls, mountPath: /etc/packmaster/tls, readOnly: true}
+            - {name: ctl, mountPath: /etc/packmaster/ctl, readOnly: true}
       volumes:
         - name: config
-          configMap: {name: packmaster}
+          projected:
+            sources:
+              - configMap: {name: packmaster-config}
+              # Only earlier manifests create this one. Its file replaces the one above, so that the members keep their
+              # addresses; see guides/kubernetes.md#a-cluster-from-earlier-manifests.
+              - configMap: {name: packmaster, optional: true}
         - name: tls
           projected:
             # 0440. A node refuses a key that every user can read, as with the default mode.
@@ -208,6 +261,13 @@ spec:
             sources:
               - secret: {name: packmaster-tls}
               # crl.pem, which nodes read beside ca.pem. It exists only after the first `packmaster cert revoke`.
+              - secret: {name: packmaster-crl, optional: true}
+        # An operator's certificate, for the commands of ctl that ask each node, such as `verify` and `support`.
+        - name: ctl
+          projected:
+            defaultMode: 288
+            sources:
+              - secret: {name: packmaster-ctl, optional: true}
               - secret: {name: packmaster-crl, optional: true}
   volumeClaimTemplates:
     - metadata:
