@@ -42,3 +42,7 @@ playground *options:
 # a benchmark; without a name, their list
 bench *words:
     cargo bench -p cluster-tests --profile dist -- {{words}}
+
+# renew the sample outputs of the README and the guides, or `check` them
+samples mode="renew":
+    cluster-tests/samples/run {{mode}}

@@ -10,8 +10,7 @@ from durus.connection import Connection
 
 stop = threading.Event()
 signal.signal(signal.SIGTERM, lambda *_: stop.set())
-address = sys.argv[1]
-connection = Connection(ClientStorage(address=address))
+connection = Connection(ClientStorage())
 commits = 0
 slowest_s = 0.0
 while not stop.is_set():
@@ -20,6 +19,6 @@ while not stop.is_set():
     connection.commit()
     slowest_s = max(slowest_s, time.monotonic() - began)
     commits += 1
-stored = Connection(ClientStorage(address=address)).root["count"]
+stored = Connection(ClientStorage()).root["count"]
 print(f"{commits:,} commits, and the counter is {stored:,}. The slowest commit took {slowest_s * 1000:.0f} ms.")
 sys.exit(stored != commits)
