@@ -383,6 +383,7 @@ mutants! {
     SuspectsSentTogether: "commits get their last try one by one, the shortest first", "design";
     OnlyOwnMemoryCounts: "a commit must fit the data voter with the least memory", "packmaster 0.6.0";
     RoomNotAwaited: "a long commit is received only when there is room for it", "packmaster 0.6.0";
+    RoomKeptForLostSender: "the room for a long commit is free again when its sender has died", "design";
     // Room for a pack.
     PackRoomTaken: "commits never take the room that a majority needs for a pack", "packmaster 0.5.0";
     FindingHoldsForEver: "a mark's finding holds only until the file has grown by a worthwhile gain", "design";

@@ -56,7 +56,7 @@ const POLL_PASSES_MAX: usize = 8;
 
 /// The polls of one pass: first those for the replicated state, then data, then clients, and last the messages to other
 /// nodes.
-const HANDLER_POLLS: [fn(&mut Core); 27] = [
+const HANDLER_POLLS: [fn(&mut Core); 28] = [
     |core| local_file::emit_durable_event_if_due(&mut core.cx),
     Core::poll_raft,
     |core| voter::end_rollback_check_if_proved(&mut core.cx),
@@ -79,6 +79,12 @@ const HANDLER_POLLS: [fn(&mut Core); 27] = [
     },
     |core| core.scrub.send_rate_limits_to_shell(core.generations.job_rate(&core.cx), &mut core.cx),
     |core| core.scrub.poll_scrub(core.generations.is_rebasing_or_fetching(), &mut core.cx),
+    |core| {
+        if let Some(master) = core.role.as_open_master_mut() {
+            let is_connected = |proxy| core.proxies.is_connected_anywhere(proxy, &core.cx);
+            master.stop_expecting_lost_senders(is_connected, &core.cx);
+        }
+    },
     |core| core.role.poll_master(core.generations.is_fetching_tail(), &mut core.cx),
     |core| core.clients.poll_sessions_and_requests(&mut core.cx),
     |core| {

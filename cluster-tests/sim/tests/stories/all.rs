@@ -91,6 +91,7 @@ pub fn story_for(mutant: Mutant) -> Option<Story> {
         M::ResentForNobody => memory::a_commit_kills_no_further_master_when_its_client_has_left,
         M::OnlyOwnMemoryCounts => memory::a_commit_must_fit_the_smallest_voter,
         M::RoomNotAwaited => memory::long_commits_take_turns_and_a_short_one_passes_them,
+        M::RoomKeptForLostSender => memory::a_sender_that_has_died_keeps_no_room,
         M::AgainIsTold => repeats::a_question_about_a_commit_waits_for_all_voters,
         M::SentForEachAnswer => repeats::a_lost_commit_is_sent_again_only_once,
         M::HeardTwice => repeats::a_refused_request_for_a_pack_stays_refused,

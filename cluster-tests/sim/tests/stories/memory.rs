@@ -121,3 +121,51 @@ scenario!(
         cluster.require(have_all_come, "violated Liveness: a long commit gets no room");
     }
 );
+
+scenario!(
+    /// The proxy, and then a slave, die while their commit is the next to get the room.
+    #[seeds(4, may_miss = 0)]
+    fn a_sender_that_has_died_keeps_no_room(setup: &mut Setup) {
+        let cluster = setup
+            .with_proxy()
+            .with_shipped_wait_limit()
+            .with_memory_for_commits_of(&[ROOM; 4])
+            .start_voters(3);
+        cluster.commit(6);
+        let [_, survivor, slave] = cluster.master_and_slaves();
+        for doomed in [PROXY, slave] {
+            cluster.pass(seconds(2));
+            let [first, second] = [survivor, doomed].map(|host| cluster.add_client(host));
+            let before = cluster.commits_received(LONG_BYTES);
+            cluster.prepare_commits(&[(first, LONG_BYTES), (second, LONG_BYTES)]);
+            cluster.hold(MessageKind::Appends);
+            for client in [first, second] {
+                cluster.send_prepared_commit(client);
+                cluster.pass(millis(100));
+            }
+            if doomed == PROXY {
+                cluster.kill_proxy()
+            } else {
+                cluster.kill(doomed)
+            }
+            cluster.hang_up(second);
+            cluster.release_held();
+            cluster.wait_for_client(first);
+            cluster.expect(
+                "only the first commit arrives",
+                cluster.commits_received(LONG_BYTES) == before + 1,
+            );
+
+            let third = send_commit(cluster, survivor, 2, LONG_BYTES);
+            let has_come = cluster.happens_within(seconds(4), |cluster| {
+                cluster.commits_received(LONG_BYTES) > before + 1
+            });
+            cluster.require(
+                has_come,
+                "violated CommitsFitMemory: a long commit waits for a dead sender",
+            );
+            cluster.wait_for_client(third);
+        }
+        cluster.bring_back(slave);
+    }
+);

@@ -302,6 +302,11 @@ impl ConnectedProxies {
         heard.flat_map(|link| &link.following_proxy).map(FollowingProxy::report).collect()
     }
 
+    /// Whether the proxy follows this node, or one that this node hears.
+    pub fn is_connected_anywhere(&self, proxy: BootId, cx: &Context) -> bool {
+        expiry::reported_proxies(&self.follower_reports(cx), cx).any(|report| report.id == proxy.0)
+    }
+
     /// The names of proxies that belong to another cluster, but reach only this cluster.
     pub fn foreign_proxy_names(&self, cx: &Context) -> Vec<String> {
         let heard = self.links.values().filter(|link| link.is_recently_heard(cx));

@@ -75,6 +75,12 @@ impl Scenario {
 
     /// Each client changes a counter of its own, with so much padding. They send their data at the same time.
     pub fn commit_together(&mut self, clients_and_paddings: &[(usize, usize)]) {
+        self.prepare_commits(clients_and_paddings);
+        clients_and_paddings.iter().for_each(|(client, _)| self.send_prepared_commit(*client));
+    }
+
+    /// Like `commit_together`, but each client stops before it sends its data.
+    pub fn prepare_commits(&mut self, clients_and_paddings: &[(usize, usize)]) {
         for (counter, &(client, padding_bytes)) in clients_and_paddings.iter().enumerate() {
             self.begin_large_commit(client, counter, padding_bytes);
             self.wait_until("the client may send its data", |cluster| {
@@ -83,7 +89,10 @@ impl Scenario {
             // This cancels its next turn.
             self.world.clients[client].turn += 1;
         }
-        clients_and_paddings.iter().for_each(|(client, _)| self.world.client_turn(*client));
+    }
+
+    pub fn send_prepared_commit(&mut self, client: usize) {
+        self.world.client_turn(client);
     }
 
     /// The client closes its connection, even inside a commit, and stays away.

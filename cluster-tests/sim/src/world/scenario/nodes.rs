@@ -74,6 +74,11 @@ impl Scenario {
         self.kill_for(node, INDEFINITELY);
     }
 
+    /// Kills the proxy's process. Its supervisor starts another one.
+    pub fn kill_proxy(&mut self) {
+        self.world.proxy_dies(0);
+    }
+
     pub fn kill_for(&mut self, node: usize, downtime: Duration) {
         self.world.dies(node, false, as_us(downtime));
     }

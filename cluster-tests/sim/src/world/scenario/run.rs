@@ -120,6 +120,11 @@ impl Setup {
     pub fn with_disks_of_mib(&mut self, mib: u64) -> &mut Setup {
         self.options.disk_bytes = Some(mib << 20);
         self.options.has_real_sizes = true;
+        self.with_shipped_wait_limit()
+    }
+
+    /// A client may wait for a minute before its node disconnects it.
+    pub fn with_shipped_wait_limit(&mut self) -> &mut Setup {
         self.options.wait_max_ms = 60_000;
         self
     }

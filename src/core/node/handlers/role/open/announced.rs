@@ -11,9 +11,9 @@ use super::OpenMaster;
 use super::asker::{RequestKey, send_answer, send_keepalive_to_proxy};
 use crate::delays::ANNOUNCEMENT_LASTS_MS;
 use crate::durus::memory::{CommitRoom, needs_room};
-use crate::durus::{Announcement, MasterAnswer, SessionKey};
-use crate::node::state::{Context, memory};
-use crate::types::{CommitId, Now};
+use crate::durus::{Announcement, MasterAnswer, SessionHost, SessionKey};
+use crate::node::state::{Context, memory, peers};
+use crate::types::{BootId, CommitId, Now};
 
 #[derive(Default, Serialize, Deserialize)]
 pub struct AnnouncedCommits {
@@ -28,7 +28,7 @@ struct AnnouncedCommit {
     /// As in the last announcement.
     copy: u32,
     announced_at: Now,
-    /// False once the commit has arrived, or its session has ended.
+    /// False once the commit has arrived, its session has ended, or its sender is lost.
     is_expected: bool,
 }
 
@@ -75,6 +75,24 @@ impl AnnouncedCommits {
 }
 
 impl OpenMaster {
+    /// A sender that has died would otherwise keep the room for as long as its data may take to arrive.
+    pub fn stop_expecting_lost_senders(
+        &mut self,
+        is_proxy_connected: impl Fn(BootId) -> bool,
+        cx: &Context,
+    ) {
+        let is_connected = |host| match host {
+            SessionHost::Node(id) => id == cx.setup.id || peers::is_peer_alive(id, cx),
+            SessionHost::Proxy(id) => is_proxy_connected(id),
+        };
+        for commit in self.announced.commits.values_mut() {
+            // The heartbeat that reports a new proxy may come after its announcement.
+            let is_recent = cx.now.since_ms(commit.announced_at) < ANNOUNCEMENT_LASTS_MS;
+            commit.is_expected &=
+                is_recent || is_connected(commit.session.host) || mutant!(RoomKeptForLostSender);
+        }
+    }
+
     /// Frees the room that is no longer needed, and asks for the next commits.
     pub(super) fn poll_announced_commits(&mut self, cx: &mut Context) {
         let ended = self
@@ -100,7 +118,7 @@ impl OpenMaster {
         if let Some(seq) = cx.file.commit_checker().seq_of_commit(commit.id) {
             return seq > cx.file.durable().seq.min(cx.file.committed());
         }
-        // Announcements wait behind the commit's data. If its sender has died, the others must still be in time.
+        // Announcements wait behind the commit's data. If that never ends, the others must still be in time.
         let is_on_its_way = self.announced.room.is_granted(*asker);
         let patience_ms =
             if is_on_its_way { cx.setup.limits.wait_max_ms / 2 } else { ANNOUNCEMENT_LASTS_MS };
