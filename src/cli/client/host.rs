@@ -147,6 +147,9 @@ pub(crate) fn describe(entry: &Entry) -> String {
              of one of its nodes"
         ),
         State::Ended => format!("{path} has only the certificate of {title}: repeat its `join`"),
+        _ if is_running && entry.is_node() && entry.socket.is_none() && reason.is_empty() => {
+            format!("{title} runs in {path}, but does not answer yet. If it is starting, repeat this command")
+        }
         _ if is_running => format!("{title} runs in {path}. {reason}"),
         _ if StatusKind::of(&reason) == CannotStart => format!("The service of {title} {reason}"),
         _ => format!("{title} does not run. To start it: {start}"),

@@ -16,7 +16,9 @@ use packmaster_core::datadir::rescue::known_state;
 use packmaster_core::storage::task::CURRENT;
 use serde::{Deserialize, Serialize};
 
-pub use self::new_database::{become_new_database, is_new_database_ordered, order_new_database};
+pub use self::new_database::{
+    become_new_database, is_new_database_ordered, leave_addresses_of, order_new_database,
+};
 use super::home::{EnrolmentDirectory, is_read_denied, read_json, write_json};
 use super::{Result, refuse};
 use crate::config::{HostSystemFiles, file};
@@ -43,7 +45,7 @@ struct Record {
     answered_at: Option<(String, u64)>,
 }
 
-fn record_path(home: &EnrolmentDirectory) -> PathBuf {
+pub fn record_path(home: &EnrolmentDirectory) -> PathBuf {
     home.tls().join("copy.json")
 }
 
@@ -112,7 +114,9 @@ pub fn originals_of(
     places.extend(elsewhere.filter(|other| other.is_copy_of(home) && !awaits_answer(other)));
     let mut originals: Vec<EnrolmentDirectory> = Vec::new();
     for place in places {
-        if is_original(&place, home) && !originals.iter().any(|known| known.is_same(&place)) {
+        if (is_original(&place, home) || is_unreadable_original(&place, home, in_use))
+            && !originals.iter().any(|known| known.is_same(&place))
+        {
             originals.push(place);
         }
     }
@@ -121,7 +125,10 @@ pub fn originals_of(
 
 /// The recorded places in which there is no node now.
 pub fn missing_originals(home: &EnrolmentDirectory) -> Vec<EnrolmentDirectory> {
-    recorded_originals(home).into_iter().filter(|place| !place.has_metadata()).collect()
+    let is_missing = |place: &EnrolmentDirectory| {
+        !place.has_metadata() && !is_read_denied(&place.configuration())
+    };
+    recorded_originals(home).into_iter().filter(is_missing).collect()
 }
 
 fn is_original(place: &EnrolmentDirectory, copy: &EnrolmentDirectory) -> bool {
@@ -144,6 +151,17 @@ fn is_original(place: &EnrolmentDirectory, copy: &EnrolmentDirectory) -> bool {
     let stems_from_copy = sources.iter().any(|source| source.is_same(copy))
         && sources.len() >= earlier_places(copy).len();
     may_start && place.is_copy_of(copy) && !stems_from_copy
+}
+
+/// The copy was given to a user who cannot even see whether the place exists. After a move, nothing uses that place.
+fn is_unreadable_original(
+    place: &EnrolmentDirectory,
+    copy: &EnrolmentDirectory,
+    in_use: &[EnrolmentDirectory],
+) -> bool {
+    let recorded = recorded_originals(copy);
+    is_read_denied(&place.configuration())
+        && in_use.iter().chain(&recorded).any(|other| other.path() == place.path())
 }
 
 fn earlier_places(home: &EnrolmentDirectory) -> Vec<EnrolmentDirectory> {

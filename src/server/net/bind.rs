@@ -57,7 +57,8 @@ fn bind_error_advice(name: &str, error: &io::Error) -> String {
              CAP_NET_BIND_SERVICE".into()
         }
         ErrorKind::AddrNotAvailable => {
-            ": no network interface of this machine has this address: correct it, or listen on 0.0.0.0 or [::]".into()
+            ": no network interface of this machine has this address: correct it, or listen on 0.0.0.0 or [::]. If \
+             the host of a node has a new address, see \"Move a node\" in guides/operate.md".into()
         }
         _ if port > 0 => ": check that this machine can resolve the host's name".into(),
         _ => String::new(),

@@ -1,5 +1,7 @@
 //! Files that a node may not read are not taken for lost.
 
+use cluster_tests::wait;
+
 use super::hosts::Hosts;
 use super::right_database::{as_nobody, set, start};
 
@@ -115,4 +117,28 @@ fn a_command_finds_its_node_although_a_sandbox_covers_the_directory() {
     let data = "open/shop.packmaster";
     let lines = format!("mount -t tmpfs -o mode=0 none {data}; {nobody} status --data {data}");
     hosts.type_in(0, &format!("unshare --mount sh -ec '{lines}'"));
+}
+
+#[test]
+fn a_copy_is_recognised_by_a_user_who_cannot_see_its_running_original() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let Some(nobody) = as_nobody(&hosts) else { return };
+    hosts.type_in(0, "mkdir -m 700 closed");
+    let original = start(&mut hosts, 0, "packmaster serve --file closed/shop.durus");
+    let serve = |place| format!("{nobody} serve --file open/{place}/shop.durus --port 2980");
+    let check = |place| format!("{nobody} status --check --data open/{place}/shop.packmaster");
+    hosts.copy_while_running(0, "closed", "open/staging");
+    hosts.type_in(0, "chown -R 65534 open/staging");
+    let staging = start(&mut hosts, 0, &serve("staging"));
+    staging.wait_for_text("is a copy of");
+    original.stop();
+    wait::until_ok("a warning", || {
+        hosts.attempt(0, &format!("{{ {} || :; }} | grep 'is a copy'", check("staging")))
+    });
+    staging.stop();
+
+    // A move looks the same, except that nothing uses the former place.
+    hosts.type_in(0, "mkdir open/moved; mv closed/* open/moved; chown -R 65534 open/moved");
+    let _moved = start(&mut hosts, 0, &serve("moved"));
+    wait::until_ok("a good check", || hosts.attempt(0, &check("moved")));
 }

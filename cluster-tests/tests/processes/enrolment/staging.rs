@@ -90,6 +90,8 @@ fn a_copy_serves_apart_until_it_becomes_a_new_database() {
     hosts.type_in(0, &set("2980", "'test'"));
     staging.wait_for_text("to which the archive belongs");
     let (_, advice) = wait_for_problem(&hosts, "staging", "is a copy of");
+    let archive = hosts.type_in(0, "cd staging; packmaster status --all");
+    assert!(archive.contains("nothing is written") && !archive.contains("behind"), "{archive}");
     for command in [
         "status --check",
         "invite --proxy",
@@ -127,6 +129,20 @@ fn a_copy_serves_apart_until_it_becomes_a_new_database() {
         "2"
     );
     commit_and_archive(&hosts, "2972", "later");
+}
+
+#[test]
+fn a_new_database_does_not_start_on_the_address_of_its_original() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    production(&mut hosts).stop();
+    let printed =
+        hosts.type_in(0, "cp -a site staging; cd staging; packmaster ctl copy new-database");
+    assert!(printed.contains("--port 2980"), "{printed}");
+    let printed = hosts.refuses(0, "cd staging; packmaster status", "To start it: ");
+    let _staging = start(&mut hosts, 0, after(&printed, "To start it: "));
+    let _production = start(&mut hosts, 0, PRODUCTION);
+    hosts.type_in(0, &set("2980", "'test'"));
+    assert_eq!(hosts.type_in(0, &get("2972")), "order");
 }
 
 #[test]

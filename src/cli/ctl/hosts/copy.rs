@@ -105,8 +105,8 @@ fn make_new_database(
     deadline: Instant,
 ) -> Result<String> {
     let path = shown(home);
+    let originals = host::originals_of(home);
     if !copy::is_new_database_ordered(home) {
-        let originals = host::originals_of(home);
         if copy::answer_of(home) == Some(Answer::NewDatabase) {
             return Ok(format!("{path} is a database of its own already."));
         }
@@ -125,8 +125,18 @@ fn make_new_database(
     }
     let lock = copy::lock(home);
     copy::order_new_database(home)?;
+    let mut text = format!(
+        "{path} is now a database of its own, with a new CA. It has no archive and no proxies."
+    );
     match lock {
-        Ok(lock) => copy::become_new_database(home, &lock)?,
+        Ok(lock) => {
+            if let Some(port) = copy::leave_addresses_of(&originals, home, &lock)? {
+                text += &format!(
+                    "\nIt had the address of its original. Serve it on another one, such as --port {port}"
+                );
+            }
+            copy::become_new_database(home, &lock)?;
+        }
         Err(_) => {
             let has_settings = || home.metadata().is_ok_and(|note| note.settings.is_empty());
             let serves = || host::running_in(home).is_some_and(|node| node.status.master.is_some());
@@ -134,9 +144,7 @@ fn make_new_database(
             wait_until(deadline, "the node has not restarted", is_done)?;
         }
     }
-    Ok(format!(
-        "{path} is now a database of its own, with a new CA. It has no archive and no proxies."
-    ))
+    Ok(text)
 }
 
 fn replace_original(home: &EnrolmentDirectory, deadline: Instant) -> Result<String> {
@@ -155,8 +163,9 @@ fn replace_original(home: &EnrolmentDirectory, deadline: Instant) -> Result<Stri
     {
         bail!(
             "the original in {} is not there, so its commits cannot be compared. If it has moved or is not mounted, \
-             put it back. If it was deleted, this command is not needed: start the node in {path} again",
-            shown(missing)
+             put it back. If it was deleted, remove {}, and start the node in {path} again",
+            shown(missing),
+            quoted(&copy::record_path(home).to_string_lossy())
         );
     }
     let mut locks = Vec::new();

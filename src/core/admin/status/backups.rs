@@ -67,6 +67,12 @@ pub(super) fn backup_status(view: &ClusterView) -> Backups {
     let backup_us = last_backup_wall_us(view);
     let archive = view.state.settings.get(ARCHIVE_URL).map(|url| {
         let mut report = newest_archive_report(view).cloned().unwrap_or_default();
+        let is_copy =
+            super::authority::report(view, view.own).is_some_and(|own| !own.copy_of.is_empty());
+        // A copy has only inherited the report.
+        if is_copy {
+            report = ArchiveReport::default();
+        }
         if !report.missing.is_empty() {
             report.current_wall_us = 0;
             report.first_wall_us = 0;

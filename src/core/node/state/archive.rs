@@ -90,10 +90,12 @@ fn folder_taken_back(cx: &mut Context) -> String {
 }
 
 fn take_back(request_id: u64, cx: &mut Context) -> AdminReply {
-    let report = furthest_archive_report(cx);
-    if let Some(ArchiveReport { error, .. }) =
-        report.filter(|report| report.diverged_folder.is_empty() && !report.error.is_empty())
-    {
+    let other_error = furthest_archive_report(cx)
+        .filter(|report| report.diverged_folder.is_empty())
+        .into_iter()
+        .flat_map(|report| [&report.error, &report.read_error, &report.prune_error])
+        .find(|error| !error.is_empty());
+    if let Some(error) = other_error {
         let why = format!(
             "no copy has taken the archive, so this command cannot help with its error: {error}"
         );

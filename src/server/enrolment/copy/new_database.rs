@@ -4,6 +4,7 @@
 //! there. The order is a marker file that is removed last. Each step can be repeated, so a start after a crash does the
 //! rest. A running node restarts when it sees the marker.
 
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -15,12 +16,16 @@ use super::{Answer, record_answer, stored_state};
 use crate::config::{PEER_PORT, RawConfig, RawListen, RawMember, host_and_port};
 use crate::disk::posix::DirLock;
 use crate::disk::private::sync_dir;
-use crate::enrolment::address::{LOOPBACK, format_host_port};
+use crate::enrolment::address::{
+    HTTP_PLUS, LOOPBACK, NODE_PORTS, PEER_PORT_OFFSET, first_free_port, format_host_port,
+};
 use crate::enrolment::home::{EnrolmentDirectory, EnrolmentMetadata, file_error, replace_file};
 use crate::enrolment::issuer::create_ca_and_first_cert;
 use crate::enrolment::original::ImportedFileStamp;
 use crate::enrolment::{Result, refuse};
 
+/// The ports for clients that a copy tries. The guide's staging copy has the first one.
+const COPY_PORTS: Range<u16> = 2980..NODE_PORTS.end;
 /// What describes the former cluster, its archive and its backups. The original keeps its own of each.
 const FORMER_FILE_NAMES: [&str; 14] = [
     CURRENT,
@@ -64,6 +69,34 @@ pub fn order_new_database(home: &EnrolmentDirectory) -> Result<()> {
         "The next start makes this directory a database of its own.\n",
         0o644,
     )
+}
+
+/// Gives a stopped copy other ports if the clients of an original would reach it. Returns its new port for clients.
+pub fn leave_addresses_of(
+    originals: &[EnrolmentDirectory],
+    home: &EnrolmentDirectory,
+    _lock: &DirLock,
+) -> Result<Option<u16>> {
+    let client_addresses =
+        |home: &EnrolmentDirectory| Some(home.read_node().ok()?.check().ok()?.listen.durus);
+    let taken = Vec::from_iter(originals.iter().filter_map(client_addresses).flatten());
+    if client_addresses(home).into_iter().flatten().all(|own| !taken.contains(&own)) {
+        return Ok(None);
+    }
+    let addresses = |port: u16| {
+        [0, PEER_PORT_OFFSET, HTTP_PLUS].map(|offset| format_host_port(LOOPBACK, port + offset))
+    };
+    let is_unused = |port: &u16| {
+        !taken.iter().any(|address| address.to_string().ends_with(&format!(":{port}")))
+    };
+    let port = first_free_port(COPY_PORTS.filter(is_unused), |port| addresses(port).into());
+    let mut raw = as_first_node(home.read_node()?)?;
+    let member = &mut raw.member[0];
+    [member.durus, member.peer, member.http] = addresses(port);
+    raw.listen = RawListen::default();
+    raw.listener.clear();
+    home.write_node(&raw)?;
+    Ok(Some(port))
 }
 
 /// Carries out the order.
