@@ -98,7 +98,7 @@ pub fn release_of(hello: &Hello) -> String {
 }
 
 /// The major and minor number of a version. The third number marks fixes, which change no format.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, PartialOrd)]
 pub struct Release(pub u64, pub u64);
 
 impl Release {

@@ -6,7 +6,7 @@ use packmaster_core::admin::render::shell::printable;
 use packmaster_core::admin::status::proxies::ProxyVersion;
 use packmaster_core::control::COMMAND_LEVEL;
 use packmaster_core::versions::{
-    DIRECTORY_FORMAT, PROGRAM_VERSION, PROTOCOLS, ProtocolVersionRange, skips_a_release,
+    DIRECTORY_FORMAT, PROGRAM_VERSION, PROTOCOLS, ProtocolVersionRange, Release, skips_a_release,
 };
 use serde::Serialize;
 
@@ -186,6 +186,16 @@ fn render(check: &UpgradeCheckReport, status: &Status) -> String {
         if status.survives_failures == 0 {
             text += "\nThis cluster survives no failure, so commits wait while a voter restarts.";
         }
+        if status.nodes.iter().any(|node| Release::of(&node.version) > Release::of(program)) {
+            text += "\nThat goes BACK to an older release. To upgrade, run this check with the newer program.";
+        }
+    } else if check.may_proceed
+        && check.proxies.iter().any(|proxy| proxy.version.as_ref() != Some(program))
+    {
+        text += &format!(
+            "\n\nInstall {program} on the host of each proxy that has another version, and run \
+             `packmaster proxy reload` there."
+        );
     }
     text
 }
@@ -242,6 +252,20 @@ mod tests {
             !check_upgrade(&crashed, &[], "0.2.0").may_proceed,
             "the last node has not come back"
         );
+    }
+
+    #[test]
+    fn the_text_names_a_step_back_and_the_proxies_that_remain() {
+        let text = |versions, proxy_version: &str, program| {
+            let proxy = ProxyVersion { name: "web".into(), version: Some(proxy_version.into()) };
+            let status = running(versions);
+            render(&check_upgrade(&status, &[proxy], program), &status)
+        };
+        let half_done = ["0.9.0", "0.10.0", "0.9.0"];
+        assert!(text(half_done, "0.9.0", "0.9.0").contains("goes BACK"));
+        assert!(!text(half_done, "0.9.0", "0.10.0").contains("goes BACK"));
+        assert!(text(["0.10.0"; 3], "0.9.0", "0.10.0").contains("proxy reload"));
+        assert!(!text(["0.10.0"; 3], "0.10.0", "0.10.0").contains("proxy reload"));
     }
 
     #[test]
