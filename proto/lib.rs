@@ -95,7 +95,8 @@ impl control::OddityKind {
             Self::IsStarting
             | Self::RefusesCertificate
             | Self::RefusesAsExpired
-            | Self::IsRevoked => Self::TurnsAway,
+            | Self::IsRevoked
+            | Self::HasEarlierMembers => Self::TurnsAway,
             other => other,
         }
     }

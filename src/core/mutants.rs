@@ -449,6 +449,7 @@ mutants! {
     // The status and its advice.
     SafeWithoutVoters: "data is called safe only if every majority has a sound voter that answers", "packmaster 0.6.0";
     CutOffNodeJudges: "a node that is cut off does not say that the cluster takes no commits", "packmaster 0.6.0";
+    StalledSlaveDeniesCommits: "a link on which only heartbeats stall does not show that commits wait", "design";
     OwnMembersBelieved: "the members are current only if a majority of them agrees", "packmaster 0.6.0";
     AbsentMemberStays: "the advice for a member that stays away includes its removal", "packmaster 0.6.0";
     ExcludedNodeAdvises: "a node that takes no part names a node to ask", "packmaster 0.6.0";

@@ -61,7 +61,7 @@ pub use crate::node::io::{LOADED_WINDOW_BYTES, LOADS_MAX};
 use crate::node::{Action, Input, StartupQueue};
 use crate::replication::requests::ReplyEnvelope;
 use crate::replication::unanswered::PendingMasterRequests;
-use crate::types::{BootId, ConnId, Generation, Now, Seq};
+use crate::types::{BootId, ConnId, Epoch, Generation, Now, Seq};
 
 /// What a proxy needs to start.
 pub struct Setup {
@@ -98,6 +98,8 @@ pub struct Proxy {
     incarnation: u64,
     enrollment: ProxyRegistration,
     rollback_probe: Option<reset::EpochResetProbe>,
+    /// The newest epoch when an administrator accepted a rollback. Its loss need not be reported.
+    given_up_epoch: Option<Epoch>,
     /// A node refuses this proxy because their clusters have different names.
     is_refused_by_other_cluster: bool,
     cache: ProxyRecordCache,
@@ -174,6 +176,7 @@ impl Proxy {
             incarnation: 0,
             enrollment: ProxyRegistration::new(setup.id.for_proxy(), &setup),
             rollback_probe: None,
+            given_up_epoch: None,
             is_refused_by_other_cluster: false,
             cache: ProxyRecordCache::new(setup.cache_bytes_max, setup.fetches_ahead),
             sync_confirmer: SyncConfirmer::default(),
@@ -221,6 +224,7 @@ impl Proxy {
                 "an administrator has accepted that the cluster goes back to earlier members"
             );
             self.nodes.set_known_voters(None);
+            self.given_up_epoch = Some(self.nodes.cluster_id_and_epoch().1);
         }
     }
 

@@ -16,6 +16,7 @@ mod permissions;
 mod pipes;
 mod random_hosts;
 mod removal;
+mod reset_disks;
 mod right_database;
 mod serve;
 mod slow_disks;

@@ -238,6 +238,24 @@ impl ClusterView {
         })
     }
 
+    /// Whether this member may have taken commits in a second cluster, after a reset of disks.
+    pub(super) fn may_have_other_history(&self, id: NodeId) -> bool {
+        self.has_other_raft_log(id) || self.refuses_later_members(id)
+    }
+
+    pub(super) fn has_other_raft_log(&self, id: NodeId) -> bool {
+        self.fresh_beat(id).is_some_and(|beat| beat.report().has_other_raft_log)
+    }
+
+    /// Whether this member runs apart from the cluster, and does not know a node that was added after it.
+    pub(super) fn refuses_later_members(&self, id: NodeId) -> bool {
+        let mut refusals =
+            self.fresh_beats().filter_map(|(by, _)| self.turn_away_report(NodeId(by.id), id));
+        self.fresh_beat(id).is_none()
+            && !self.refused.contains(&id)
+            && refusals.any(|report| report.cause() == OddityKind::HasEarlierMembers)
+    }
+
     /// The later member that has taken the peer address of this silent one.
     pub(super) fn successor_at_address(&self, member: &Member) -> Option<&Member> {
         let id = NodeId(member.id);

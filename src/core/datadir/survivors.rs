@@ -234,7 +234,8 @@ impl Survivors {
             ))
         } else if whole < enough {
             Some(format!(
-                "{whole} of {} voters are left undamaged, and the others may have acknowledged commits without them",
+                "the undamaged voters are only {whole} of {}, and the others may have acknowledged commits \
+                 without them",
                 voters.len()
             ))
         } else if !witnesses.is_empty() && !self.has_raft_majority(|_| true) {

@@ -3,7 +3,7 @@
 //! A proxy uses no master of an older epoch than the newest that it has heard of. Such a master is usually one that was
 //! replaced and does not know it. But after a reset of all disks it is the only one. To tell these apart, the proxy
 //! asks it for a new enrollment, under its next id. Raft commits that only in the present epoch. So if it succeeds, the
-//! newer epoch is lost.
+//! newer epoch is lost. No node can know that, so the proxy tells the master, whose status then reports the loss.
 
 use packmaster_proto::proxy::Follow;
 use packmaster_proto::proxy::link_message::Kind;
@@ -37,7 +37,7 @@ impl Proxy {
         let probe = EpochResetProbe { probed_epoch, resend_timer: RetryTimer::default() };
         let probe = self.rollback_probe.get_or_insert(probe);
         if probe.resend_timer.take_if_due(ASK_AGAIN_MS, self.now) {
-            self.send_enroll_or_leave(link, probed_epoch, id, 0);
+            self.send_enrollment(link, probed_epoch, id, Enrollment::default());
         }
     }
 
@@ -48,8 +48,10 @@ impl Proxy {
         };
         let Some(probe) = self.rollback_probe.take_if(is_answer) else { return };
         let epoch = probe.probed_epoch;
+        let (_, lost_epoch) = self.nodes.cluster_id_and_epoch();
         slog::warn!(self.setup.log, "the cluster was put back to an earlier epoch"; "epoch" => epoch.0,
-            "before" => self.nodes.cluster_id_and_epoch().1.0);
+            "before" => lost_epoch.0);
+        let has_outlived_epoch = self.given_up_epoch.take() != Some(lost_epoch);
         // Otherwise the cluster would wait for the old enrollment until it expires.
         let id = self.enrollment.id.0;
         let enrolled = self.enrollment.index;
@@ -58,17 +60,16 @@ impl Proxy {
         {
             self.incarnation += 1;
             self.send(link, Kind::Follow(Follow { proxy: id, ..Follow::default() }));
-            self.send_enroll_or_leave(link, epoch, id, enrolled);
+            let leave =
+                Enrollment { enrolled, leaves: true, has_outlived_epoch, ..Enrollment::default() };
+            self.send_enrollment(link, epoch, id, leave);
         }
         self.nodes.roll_back_to_epoch(epoch);
         self.on_enrollment_ended();
     }
 
-    /// Begins an enrollment, or ends the one with the index `enrolled`.
-    fn send_enroll_or_leave(&mut self, link: LinkId, epoch: Epoch, id: u64, enrolled: u64) {
-        let incarnation = self.incarnation;
-        let leaves = enrolled != 0;
-        let proxy = Some(Enrollment { incarnation, enrolled, leaves, ..Enrollment::default() });
+    fn send_enrollment(&mut self, link: LinkId, epoch: Epoch, id: u64, enrollment: Enrollment) {
+        let proxy = Some(Enrollment { incarnation: self.incarnation, ..enrollment });
         let register = Register { epoch: epoch.0, boot: id, proxy, ..Register::default() };
         self.send(link, Kind::Register(register));
     }

@@ -66,6 +66,9 @@ pub fn story_for(mutant: Mutant) -> Option<Story> {
         M::CutOffNodeJudges => {
             status::a_node_that_is_cut_off_does_not_deny_the_commits_of_the_others
         }
+        M::StalledSlaveDeniesCommits => {
+            status::slaves_that_miss_only_heartbeats_do_not_deny_commits
+        }
         M::AnyPeersVotersElect => members::a_started_node_votes_if_one_peer_needs_it,
         M::LearnersVotersCount => {
             members::an_outdated_learner_does_not_end_the_wait_for_the_raft_log

@@ -50,7 +50,7 @@ fn long_run_certificates_renew_themselves_unless_revoked() {
     // It comes back with an empty directory, but with its certificate.
     hosts.type_in(2, "find site-n3.packmaster -mindepth 1 -maxdepth 1 ! -name tls ! -name packmaster.toml -exec rm -r \
         {} +");
-    hosts.start(2, "packmaster join").wait_for_text("was revoked");
+    hosts.start(2, "packmaster join").wait_for_text("have revoked its certificate");
     assert_eq!(hosts.wait_healthy(0, 2).next.concat().matches("n3").count(), 0);
 }
 

@@ -214,7 +214,7 @@ impl NodeLocation {
     }
 
     /// The command that stops the node. It never uses the reported pid, which another program may have after a reboot.
-    pub(super) fn stop_command(&self) -> String {
+    pub(in crate::admin) fn stop_command(&self) -> String {
         let direct =
             self.quoted_data_dir().map(|dir| format!("packmaster serve --stop --data {dir}"));
         let stop = self.supervisor_command("stop").or(direct);

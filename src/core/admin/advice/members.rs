@@ -16,6 +16,11 @@ impl Advice {
     /// Like `step`, with what the command needs in this cluster.
     pub(in crate::admin) fn step_in(&self, view: &ClusterView) -> NextStep {
         let mut step = self.step();
+        if let Advice::Start { at } = self
+            && may_listen_only_on_loopback(view, at)
+        {
+            step.reason += ". If it runs already, see \"A node runs on an old copy\" there";
+        }
         let Advice::ReplaceDisk { at: NodeLocation { name, .. } } = self else { return step };
         let is_copy =
             |member: &Member| member.name == *name && view.fresh_beat(NodeId(member.id)).is_some();
@@ -36,6 +41,12 @@ impl Advice {
         }
         step
     }
+}
+
+/// The first node opens its peer port at its first invitation. On a snapshot from before that, it looks stopped.
+fn may_listen_only_on_loopback(view: &ClusterView, at: &NodeLocation) -> bool {
+    view.member(NodeId(1)).is_some_and(|first| first.name == at.name)
+        && at.is_set_up_by_serve_or_join()
 }
 
 /// Of two voters, each has every commit, even without a master.
@@ -59,6 +70,7 @@ pub(in crate::admin) fn removals_of_absent_members(
         let runs = view.other_disks.contains_key(&id)
             || view.moved.contains_key(&id)
             || view.is_member_starting(id)
+            || view.refuses_later_members(id)
             || view.is_heard_only_by_others(id);
         view.silent_ms(view.own, id) >= Some(STAYS_AWAY_MS)
             && !runs
@@ -85,7 +97,7 @@ pub(in crate::admin) fn advise_removal(status: &Status, name: &str, why: String)
         return ctl(command, why);
     }
     let why = format!(
-        "{why}. This gives up the CA key, which no other member has: you then need a new CA"
+        "{why}. No running member has the CA key: if {name} has the only copy, you then need a new CA"
     );
     ctl(command + " --force --reason 'it is gone'", why)
 }

@@ -27,6 +27,10 @@ pub(super) fn most_urgent_node_advice(
     if view.successor_at_address(member).is_some() {
         return None;
     }
+    // The problem `old_copy` has the advice.
+    if view.may_have_other_history(id) {
+        return None;
+    }
     if lost::is_copy_of_grown_cluster(view) {
         let why = "has a data directory from before the cluster grew. If a newer disk is not mounted, mount it. \
             Otherwise start the other nodes, and run `packmaster status` on one of their hosts";

@@ -64,7 +64,8 @@ impl Advice {
             Watch { at } => ctl("status --watch", format!("{} recovers automatically", at.name)),
             PutDirectoryBack { at } => {
                 let why = "has lost votes or promises (its election records); stop it, wait until its process has \
-                    exited, put its data directory back exactly as it last was, and start it";
+                    exited, and move its data directory aside. Keep that directory: it may have the only copy of \
+                    some commits. Then put the newest directory back exactly as it last was, and start the node";
                 at.run(at.stop_command(), format!("{why}: {}", at.start_command()))
             }
             ReplaceDisk { at } => {

@@ -114,6 +114,8 @@ pub enum Exclusion {
     NoRaftLog,
     /// Its disk was reset to an earlier state.
     OutdatedDisk,
+    /// Its Raft log and the leader's differ in what is committed, because one of the two disks was reset.
+    OtherHistory,
     /// A rescue has replaced its cluster.
     ClusterReplaced,
     /// Most voters refuse its connections. A reason that only a newer version knows counts as this one.

@@ -54,7 +54,8 @@ pub(in crate::admin) fn anomaly_kind_name(kind: OddityKind) -> &'static str {
         | OddityKind::IsStarting
         | OddityKind::RefusesCertificate
         | OddityKind::RefusesAsExpired
-        | OddityKind::IsRevoked => "turns away",
+        | OddityKind::IsRevoked
+        | OddityKind::HasEarlierMembers => "turns away",
     }
 }
 

@@ -7,7 +7,9 @@ use super::{Facts, Finding, advise_log};
 use crate::admin::advice::Advice;
 use crate::admin::listings::past::pre_restore_files_to_keep;
 use crate::admin::model::NodeStatus;
-use crate::admin::status::claims::{has_proxy_seen_loss, has_recent_local_loss, recent_lost_end};
+use crate::admin::status::claims::{
+    has_cut_committed_data, has_proxy_seen_loss, has_recent_local_loss, recent_lost_end,
+};
 use crate::next_step::{ctl, quoted, run};
 
 pub(super) fn find_removed_data_files(facts: &Facts<'_>) -> Vec<Finding> {
@@ -46,6 +48,17 @@ pub(super) fn find_lost_transactions(facts: &Facts<'_>) -> Vec<Finding> {
     for (member, beat) in view.fresh_beats() {
         findings
             .extend(recent_lost_end(view, beat).map(|lost| describe_lost_end(&member.name, lost)));
+        if has_cut_committed_data(view, beat) {
+            let name = &member.name;
+            let text = format!(
+                "{name} has discarded acknowledged commits that the cluster does not have: disks were reset to an \
+                 earlier state."
+            );
+            findings.push(
+                Finding::new(text, ctl("orphans list", "shows the files that keep those commits"))
+                    .about(name),
+            );
+        }
     }
     if has_proxy_seen_loss(view) {
         findings.push(Finding::new(

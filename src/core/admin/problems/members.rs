@@ -3,7 +3,7 @@
 use packmaster_proto::control::Member;
 
 use super::{Facts, Finding, advise_log};
-use crate::admin::advice::{Advice, advise_asking_another_node, advise_removal};
+use crate::admin::advice::{Advice, NodeLocation, advise_asking_another_node, advise_removal};
 use crate::admin::model::NodeStatus;
 use crate::admin::model::words::NodeRole;
 use crate::admin::status::exclusion::cause_sentence;
@@ -11,6 +11,8 @@ use crate::control::Role;
 use crate::next_step::{NextStep, ctl, quoted, run};
 use crate::policy::quorums::is_needed_among;
 use crate::types::NodeId;
+
+const SECOND_CLUSTER: &str = "see \"A copy has become a second cluster\" in guides/trouble.md";
 
 pub(super) fn find_own_exclusion(facts: &Facts<'_>) -> Vec<Finding> {
     let Some(exclusion) = facts.grounds.exclusion else { return Vec::new() };
@@ -35,8 +37,10 @@ pub(super) fn find_outdated_members(facts: &Facts<'_>) -> Vec<Finding> {
             "{name} seems to run on an old copy of its directory, since {other} at {peer} knows members that were \
              added later. What clients commit at {name} does NOT reach those members."
         );
-        let why = "shows those members. Then see \"A copy has become a second cluster\" in guides/trouble.md";
-        let advice = run("packmaster status", why).on(format!("the host of {other}"));
+        let why = format!(
+            "saves the commits that only this copy has. Then choose the cluster to keep: {SECOND_CLUSTER}"
+        );
+        let advice = ctl("backup old-copy.durus", why);
         return vec![Finding::new(text, advice).about(name).advise_first()];
     }
     let text = format!(
@@ -62,7 +66,31 @@ pub(super) fn find_old_copies(facts: &Facts<'_>) -> Vec<Finding> {
         let text = format!("{name} has a data directory in which it is the only voter.{commits}");
         Finding::new(text, facts.advice_about(name)).about(name)
     };
-    facts.view.sole_voter_copies().map(finding).collect()
+    let of_other_history =
+        facts.view.state.members.iter().filter_map(|member| describe_other_history(facts, member));
+    facts.view.sole_voter_copies().map(finding).chain(of_other_history).collect()
+}
+
+fn describe_other_history(facts: &Facts<'_>, member: &Member) -> Option<Finding> {
+    let (view, id, name) = (facts.view, NodeId(member.id), &member.name);
+    let at = NodeLocation::new(view, member);
+    let (cause, advice) = if view.has_other_raft_log(id) {
+        let why = format!(
+            "has another history. This stops it. Keep its directory, and choose the history to keep: {SECOND_CLUSTER}"
+        );
+        (
+            "has another history than the cluster, because a disk was reset",
+            at.run(at.stop_command(), why),
+        )
+    } else if view.refuses_later_members(id) {
+        let why = "shows whether it serves as a second cluster, and what to do then";
+        ("runs, but does not know the later members", at.run("packmaster status", why))
+    } else {
+        return None;
+    };
+    let text =
+        format!("{name} {cause}. It may have acknowledged commits that only its directory has.");
+    Some(Finding::new(text, advice).about(name).advise_first())
 }
 
 pub(super) fn find_shared_addresses(facts: &Facts<'_>) -> Vec<Finding> {

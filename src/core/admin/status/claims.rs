@@ -89,15 +89,23 @@ fn is_master_known_to_wait(view: &ClusterView) -> bool {
     let master = view.serving_master().and_then(|id| view.beat(id));
     let is_missed = |id: NodeId| {
         master.is_some_and(|beat| beat.report().waits_for.contains(&id.0))
-            || (!view.in_step(id) && !view.is_heard_only_by_others(id))
+            || !(view.in_step(id) || view.is_heard_only_by_others(id) || is_stalled(view, id))
     };
+    let do_clients_wait = view
+        .fresh_beats()
+        .any(|(_, beat)| beat.flow.as_ref().is_some_and(|flow| flow.clients_wait));
     let waits_for_all =
         view.durability() == Durability::All && view.voters().into_iter().any(is_missed);
     master.is_some()
         && view.voters().into_iter().filter(has_promised).count() >= view.majority()
         && (waits_for_all
-            || view.is_master_stalled()
+            || (view.is_master_stalled() && do_clients_wait)
             || view.smallest_refused_commit_bytes() == Some(0))
+}
+
+/// A link also counts as stalled if only its heartbeats stop. So a stall alone does not show that commits wait.
+fn is_stalled(view: &ClusterView, slave: NodeId) -> bool {
+    view.stalled_from_master(slave).is_some() && !mutant!(StalledSlaveDeniesCommits)
 }
 
 /// Whether no master can have enough voters, even if all silent nodes follow it.
@@ -111,7 +119,9 @@ fn are_too_few_following(view: &ClusterView, members_are_current: Certainty) -> 
         })
     };
     let may_follow = |id: NodeId| match view.fresh_beat(id) {
-        Some(beat) => beat.in_step && beat.takes_part && !has_lost_master(id),
+        Some(beat) => {
+            (beat.in_step || is_stalled(view, id)) && beat.takes_part && !has_lost_master(id)
+        }
         None => !view.is_known_to_be_down(id),
     };
     if view.durability() == Durability::Local && master.is_some_and(may_follow) {
@@ -152,6 +162,7 @@ fn data_safety(view: &ClusterView, status: &Status, knows_voters: bool) -> DataS
     let is_near = |id: &NodeId| is_undamaged(*id) && safety::lag_if_far_behind(view, *id).is_none();
     if has_recent_local_loss(view)
         || has_proxy_seen_loss(view)
+        || view.fresh_beats().any(|(_, beat)| has_cut_committed_data(view, beat))
         || view.fresh_beats().any(|(_, beat)| recent_lost_end(view, beat).is_some())
         || lone_commits.iter().any(|count| *count > Some(0))
     {
@@ -160,8 +171,9 @@ fn data_safety(view: &ClusterView, status: &Status, knows_voters: bool) -> DataS
     if status.durability_now.only_on_master > 0 || may_master_have_acknowledged_alone(view) {
         return DataSafety::AtRisk;
     }
-    let is_confirmed =
-        knows_voters && do_running_voters_have_all(view) && !lone_commits.contains(&None);
+    let may_have_rival = lone_commits.contains(&None)
+        || view.state.members.iter().any(|member| view.may_have_other_history(NodeId(member.id)));
+    let is_confirmed = knows_voters && do_running_voters_have_all(view) && !may_have_rival;
     let is_intact = meets_every_majority(view, |id| has_lost_nothing(view, id) && is_undamaged(id));
     let in_sync = view.in_sync_voters().into_iter().filter(is_near).count();
     match (is_confirmed, is_intact) {
@@ -197,6 +209,10 @@ pub(in crate::admin) fn has_proxy_seen_loss(view: &ClusterView) -> bool {
     let mut times =
         view.fresh_beats().filter_map(|(_, beat)| beat.report().loss_seen_by_proxy_wall_us);
     times.any(|wall_us| is_recent_loss(view, wall_us))
+}
+
+pub(in crate::admin) fn has_cut_committed_data(view: &ClusterView, beat: &Beat) -> bool {
+    beat.report().committed_cut_wall_us.is_some_and(|wall_us| is_recent_loss(view, wall_us))
 }
 
 /// The end that a single node's file has lost, unless a restore has followed.

@@ -20,6 +20,8 @@ pub(in crate::admin) fn of_answering_node(view: &ClusterView) -> Option<Exclusio
         Some(Exclusion::ClusterReplaced)
     } else if refusing >= majority(voters.len()) {
         Some(Exclusion::Refused)
+    } else if view.has_other_raft_log(view.own) {
+        Some(Exclusion::OtherHistory)
     } else if view.awaits_admission() {
         Some(Exclusion::NewDisk)
     } else if own.rejoins && own.raft_blank {
@@ -78,6 +80,7 @@ pub(in crate::admin) fn cause_sentence(status: &Status, exclusion: Exclusion) ->
                 why.map_or("its disk is out of date", first_clause)
             )
         }
+        Exclusion::OtherHistory => format!("{name} has another history than the Raft leader."),
         Exclusion::ClusterReplaced => format!(
             "The cluster of {name} was abandoned, and `packmaster ctl rescue` has created a new cluster without this \
              node. The node's data is kept."

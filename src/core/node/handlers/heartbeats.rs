@@ -318,6 +318,7 @@ pub fn base_node_report(cx: &Context) -> NodeReport {
         members_changed: cx.control.members_changed(),
         absent_processes: processes_of_absent_members(cx),
         loss_seen_by_proxy_wall_us: cx.loss_signs.seen_by_proxy_wall_us(),
+        committed_cut_wall_us: cx.loss_signs.committed_cut_wall_us(),
         met_copies: cx.loss_signs.met_copies(),
         unknown_member: members::unknown_member(cx).cloned(),
         sole_voter_copy: voter::sole_voter_copy_report(cx),

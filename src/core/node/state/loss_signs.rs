@@ -1,19 +1,22 @@
-//! Signs that acknowledged commits are missing from the cluster, which this node has had from other processes.
+//! Signs that acknowledged commits are missing from the cluster after disks were reset.
 //!
-//! Such a process may never speak again, and the status must not call the data safe after a restart. So each sign is
-//! the name of an empty file. The signs are not in Raft, because they also come while there is no majority. Heartbeats
-//! bring them to the other nodes.
+//! The process that gave a sign may never speak again, and the status must not call the data safe after a restart. So
+//! each sign is the name of an empty file. The signs are not in Raft, because they also come while there is no
+//! majority. Heartbeats bring them to the other nodes.
 
 use std::collections::BTreeSet;
 
 use packmaster_proto::control::MetCopy;
 use serde::{Deserialize, Serialize};
 
+use crate::control::DecisionKind;
+use crate::datadir::survivors::first_epoch_after_rescue;
 use crate::delays::LOSS_REPORT_DURATION_US;
 use crate::node::state::{Context, DiskTaskPurpose, local_file, peers, voter};
+use crate::shelf::TransactionKind;
 use crate::storage::task::DiskTask;
 use crate::storage::{Disk, DiskError};
-use crate::types::{BootId, NodeId};
+use crate::types::{BootId, NodeId, Seq, Tip};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 enum Sign {
@@ -21,6 +24,8 @@ enum Sign {
     SoleVoterCopy { node: NodeId, lone_commits: Option<u64> },
     /// A proxy has seen a committed transaction that the cluster lacks.
     SeenByProxy { wall_us: u64 },
+    /// This node has cut off transactions that were committed.
+    CommittedCut { wall_us: u64 },
 }
 
 impl Sign {
@@ -31,6 +36,7 @@ impl Sign {
                 format!("sign-copy-{}-{count}", node.0)
             }
             Sign::SeenByProxy { wall_us } => format!("sign-proxy-{wall_us}"),
+            Sign::CommittedCut { wall_us } => format!("sign-cut-{wall_us}"),
         }
     }
 
@@ -42,6 +48,7 @@ impl Sign {
             ["sign", "copy", id] => copy(id, None),
             ["sign", "copy", id, count] => copy(id, Some(count.parse().ok()?)),
             ["sign", "proxy", time] => Some(Sign::SeenByProxy { wall_us: time.parse().ok()? }),
+            ["sign", "cut", time] => Some(Sign::CommittedCut { wall_us: time.parse().ok()? }),
             _ => None,
         }
     }
@@ -66,7 +73,7 @@ impl LossSigns {
             Sign::SoleVoterCopy { node, lone_commits } => {
                 Some(MetCopy { node: node.0, lone_commits })
             }
-            Sign::SeenByProxy { .. } => None,
+            Sign::SeenByProxy { .. } | Sign::CommittedCut { .. } => None,
         };
         self.stored.iter().filter_map(copy).collect()
     }
@@ -74,7 +81,14 @@ impl LossSigns {
     pub fn seen_by_proxy_wall_us(&self) -> Option<u64> {
         self.stored.iter().rev().find_map(|sign| match *sign {
             Sign::SeenByProxy { wall_us } => Some(wall_us),
-            Sign::SoleVoterCopy { .. } => None,
+            _ => None,
+        })
+    }
+
+    pub fn committed_cut_wall_us(&self) -> Option<u64> {
+        self.stored.iter().rev().find_map(|sign| match *sign {
+            Sign::CommittedCut { wall_us } => Some(wall_us),
+            _ => None,
         })
     }
 }
@@ -84,6 +98,39 @@ pub fn note_loss_seen_by_proxy(proxy: BootId, cx: &mut Context) {
     // A rescue and an accepted loss end all enrollments. The administrator knows of those losses.
     if cx.control.enrolled(proxy).is_some() {
         cx.loss_signs.proxy_with_other_history = Some(proxy);
+    }
+}
+
+/// A proxy has found that the cluster has gone back to an earlier epoch (`proxy/reset.rs`).
+pub fn note_epoch_lost(cx: &mut Context) {
+    store(Sign::SeenByProxy { wall_us: cx.now.wall_us }, cx);
+}
+
+/// The history continues after `point` with other transactions than this node's file, whose end is about to be cut off.
+///
+/// A master takes commits only when its epoch start is committed. So if the end has a commit of an epoch that began
+/// after `point`, a majority has served another history. That is no surprise after a rescue or an accepted loss.
+pub fn note_cut_of_other_history(point: Tip, cx: &mut Context) {
+    let shelf = cx.file.shelf();
+    let seqs = (point.seq.next().0..=shelf.tip().seq.0).rev().map(Seq);
+    let mut in_later_epochs =
+        seqs.map_while(|seq| shelf.meta_at(seq).ok()?.filter(|meta| meta.epoch > point.epoch));
+    let Some(commit) = in_later_epochs.find(|meta| meta.kind == TransactionKind::Commit) else {
+        return;
+    };
+    let is_accepted = cx.control.epoch() >= first_epoch_after_rescue(commit.epoch)
+        || cx
+            .control
+            .history()
+            .any(|entry| DecisionKind::of(&entry.kind_name) == DecisionKind::LossAccepted);
+    if !is_accepted {
+        store(Sign::CommittedCut { wall_us: cx.now.wall_us }, cx);
+    }
+}
+
+fn store(sign: Sign, cx: &mut Context) {
+    if cx.loss_signs.stored.insert(sign) {
+        cx.queue_task(DiskTaskPurpose::Housekeeping, DiskTask::Create { name: sign.file_name() });
     }
 }
 
@@ -114,9 +161,7 @@ fn update(cx: &mut Context) {
         signs.insert(Sign::SeenByProxy { wall_us: cx.now.wall_us });
     }
     let before = std::mem::take(&mut cx.loss_signs.stored);
-    for new in signs.difference(&before) {
-        cx.queue_task(DiskTaskPurpose::Housekeeping, DiskTask::Create { name: new.file_name() });
-    }
+    signs.difference(&before).for_each(|new| store(*new, cx));
     for ended in before.difference(&signs) {
         local_file::remove_files(vec![ended.file_name()], cx);
     }
@@ -139,7 +184,7 @@ fn lasts(sign: Sign, cx: &Context) -> bool {
             });
             !is_removed && !is_in_sync && sign_in_last_heartbeat(node, cx).is_none()
         }
-        Sign::SeenByProxy { wall_us } => {
+        Sign::SeenByProxy { wall_us } | Sign::CommittedCut { wall_us } => {
             cx.now.wall_us.saturating_sub(wall_us) < LOSS_REPORT_DURATION_US
         }
     }
@@ -155,6 +200,7 @@ mod tests {
             Sign::SoleVoterCopy { node: NodeId(1), lone_commits: None },
             Sign::SoleVoterCopy { node: NodeId(12), lone_commits: Some(0) },
             Sign::SeenByProxy { wall_us: u64::MAX },
+            Sign::CommittedCut { wall_us: 7 },
         ] {
             assert_eq!(Sign::from_file_name(&sign.file_name()), Some(sign));
             assert_eq!(Sign::from_file_name(&(sign.file_name() + ".bak")), None);

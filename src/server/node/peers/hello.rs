@@ -95,6 +95,12 @@ pub enum HelloError {
 }
 
 impl OwnIdentity {
+    /// Whether this node is a member that the state of a peer, with this greatest id, does not have.
+    pub(in crate::node) fn was_added_after(&self, last_node: u64) -> bool {
+        (1..self.node.0).contains(&last_node)
+            && self.node.0 <= self.last_node.load(Ordering::Acquire)
+    }
+
     pub(in crate::node) fn new(
         config: &Config,
         boot: BootId,

@@ -5,11 +5,12 @@ use std::time::Duration;
 use packmaster_core::delays::COMMIT_NOTICE_DELAY_US;
 use packmaster_proto::control::command::Kind as Command;
 use packmaster_proto::control::peer_message::Kind;
-use packmaster_proto::control::{PeerMessage, RaftMessage};
+use packmaster_proto::control::{Lane, PeerMessage, RaftMessage};
 use packmaster_proto::replication::client_request::Ask;
 
 use super::{INDEFINITELY, Scenario, as_us};
 use crate::world::events::{Event, MessageInFlight};
+use crate::world::obstacles::PartialLinkFault;
 
 impl Scenario {
     /// Cuts all links of the node, until [`Scenario::bring_back`].
@@ -21,6 +22,15 @@ impl Scenario {
     pub fn cut_between(&mut self, node: usize, other: usize) {
         self.world.cut((node, other), as_us(INDEFINITELY));
         self.world.cut((other, node), as_us(INDEFINITELY));
+    }
+
+    /// Nothing passes on this lane from one node to the other, while the other lanes work.
+    pub fn stall_lane(&mut self, from: usize, to: usize, lane: Lane) {
+        self.world.obstruct(&[(from, to)], PartialLinkFault::Lane(lane));
+    }
+
+    pub fn end_stall(&mut self, from: usize, to: usize) {
+        self.world.remove_obstacle((from, to));
     }
 
     pub fn reconnect(&mut self, node: usize, others: &[usize]) {

@@ -129,6 +129,13 @@ impl Setup {
         self
     }
 
+    /// Nodes look for stalled links. They send pulses, so they are heard even while their heartbeats do not arrive.
+    pub fn detecting_stalls(&mut self) -> &mut Setup {
+        self.options.pulses = true;
+        self.options.judges_progress = true;
+        self
+    }
+
     /// Adds a proxy. Clients reach it as the host after the last node.
     pub fn with_proxy(&mut self) -> &mut Setup {
         self.options.proxies = 1;

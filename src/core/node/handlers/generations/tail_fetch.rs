@@ -21,7 +21,7 @@ use crate::delays::{
 };
 use crate::node::handlers::generations::GenerationHandler;
 use crate::node::handlers::generations::outdated_file::has_room_beside_base;
-use crate::node::state::{Context, HandlerResult, local_file, refuse};
+use crate::node::state::{Context, HandlerResult, local_file, loss_signs, refuse};
 use crate::replication::points;
 use crate::replication::transfer::TransactionKey;
 use crate::replication::wire::{self, Position};
@@ -499,6 +499,7 @@ impl GenerationHandler {
         } else if !cx.file.is_cutting() {
             fetch.stage = TailFetchStage::Writing;
             let why = format!("what node {from} has, at {}", cx.now.wall_us);
+            loss_signs::note_cut_of_other_history(point, cx);
             local_file::cut_file_back(point, &why, cx);
         }
         Ok(())

@@ -10,6 +10,10 @@ use crate::policy::disk_space::FREE_BYTES_MIN;
 use crate::storage::CHECK_BLOCK;
 use crate::types::bytes_text;
 
+fn has_other_raft_log(cx: &Context) -> bool {
+    cx.peers.unproved_claims().is_claim_accepted(PeerClaimKind::OtherLog, cx.now)
+}
+
 impl Role {
     /// Why another node should be master, although this node still answers; None if nothing is wrong.
     pub fn failure_reason(&self, cx: &Context) -> Option<String> {
@@ -27,7 +31,7 @@ impl Role {
             return Some(text);
         }
         // If this node were elected, it would never learn of it.
-        if cx.peers.unproved_claims().is_claim_accepted(PeerClaimKind::OtherLog, cx.now) {
+        if has_other_raft_log(cx) {
             return Some("its Raft log and the Raft leader's differ in what is committed, so it learns of no decision: \
                 the disk of one of the two nodes was reset"
                 .into());
@@ -95,6 +99,7 @@ impl Role {
     }
 
     pub fn fill_report(&self, report: &mut NodeReport, cx: &Context) {
+        report.has_other_raft_log = has_other_raft_log(cx);
         if let Some(master) = self.as_open_master() {
             master.fill_report(report, cx);
         } else if let Role::Slave(slave) = self {

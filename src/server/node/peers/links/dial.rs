@@ -249,6 +249,11 @@ impl OutboundLinkTask {
             let members = hello.members.clone();
             self.to_core.put(Input::MembersTold { members, last_node: hello.last_node });
         }
+        if !hello.refused.is_empty() && self.own_identity.was_added_after(hello.last_node) {
+            let why =
+                "it has missed a change of the members, or runs on an old copy of its directory";
+            return Err(TurnedAway(OddityKind::HasEarlierMembers, why.to_owned()));
+        }
         if !hello.refused.is_empty() {
             let why = shell::printable(&hello.refused);
             return Err(TurnedAway(OddityKind::TurnsAway, why));

@@ -199,6 +199,9 @@ impl OpenMaster {
         if cx.control.epoch().0 != register.epoch {
             return Ok(());
         }
+        if enrollment.has_outlived_epoch {
+            loss_signs::note_epoch_lost(cx);
+        }
         let proxy = register.boot;
         let command = match cx.control.enrolled(BootId(proxy)) {
             None if enrollment.enrolled == 0 && cx.control.proxies().len() >= PROXIES_MAX => {

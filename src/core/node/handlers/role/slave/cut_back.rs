@@ -7,7 +7,7 @@ use super::Slave;
 use super::full_disk::check_space_or_pause_appends;
 use super::messages::unmatched_append_reply;
 use crate::node::handlers::role::Role;
-use crate::node::state::{Context, HandlerResult, local_file};
+use crate::node::state::{Context, HandlerResult, local_file, loss_signs};
 use crate::replication::{points, wire};
 use crate::types::NodeId;
 
@@ -52,6 +52,7 @@ impl Slave {
         if mismatch == point.seq.next()
             && (cut_bytes <= SMALL_CUT_BYTES || check_space_or_pause_appends(cut_bytes, cx))
         {
+            loss_signs::note_cut_of_other_history(point, cx);
             local_file::cut_file_back(point, &format!("epoch {} of node {from}", common.epoch), cx);
         }
         Ok(())
