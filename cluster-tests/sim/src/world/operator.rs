@@ -234,13 +234,23 @@ impl World {
         let node = running[self.rng.index(running.len())];
         self.dies(node, false, 10_000);
         self.count("restart before the operator acts");
+        // The restart can make a missing voter leave the voters. A replacement then no longer needs `--force`.
+        let without_force = match act.clone() {
+            Act::Request(Verb::ReplaceDisk(disk)) => {
+                Act::Request(Verb::ReplaceDisk(ReplaceDisk { force: false, ..disk }))
+            }
+            other => other,
+        };
         let has_returned = |world: &World| {
             let Some(report) = world.read_status(asked) else { return world.hosts[asked].refused };
             let is_removed =
                 |node: usize| report.status.nodes.iter().all(|row| host_of(&row.name) != node);
             is_all_well(&report)
                 || matches!(act, Act::Start(node) if is_removed(*node))
-                || world.possible_acts(&report).iter().any(|(again, _)| again == act)
+                || world
+                    .possible_acts(&report)
+                    .iter()
+                    .any(|(again, _)| [act, &without_force].contains(&again))
         };
         assert!(
             self.holds_soon(has_returned),

@@ -78,7 +78,14 @@ impl World {
             (true, false) => FAILOVER,
             (true, true) => FAILOVER_WITH_LEADER,
         };
-        let bound_us = slowest.us_for(bound) + if loses_power { SILENCE_US } else { 0 };
+        let mut bound_us = slowest.us_for(bound) + if loses_power { SILENCE_US } else { 0 };
+        if is_usual {
+            // The master's last append may reach only one of the others. The new master must then send it first.
+            self.write_until(&writers, slowest.round_trip_us, has_master);
+            if self.ledger.last_seq(others[0]) != self.ledger.last_seq(others[1]) {
+                bound_us += slowest.round_trip_us;
+            }
+        }
         let left_us = (began + bound_us).saturating_sub(self.now);
         assert!(
             self.write_until(&writers, left_us, has_master),

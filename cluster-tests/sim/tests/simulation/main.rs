@@ -98,7 +98,7 @@ const REMEMBERED: [(u64, &str); 16] = [
 ];
 
 /// The same for `Options::of_long_run`, which the soak uses.
-const SOAKED: [(u64, &str); 14] = [
+const SOAKED: [(u64, &str); 16] = [
     (1519, "a late registration of a proxy revoked oids that its own client had claimed"),
     (1630, "the checker took the history from a node that lacked the last epoch start"),
     (2083, "nobody ended a pause after a node that had just started had refused to"),
@@ -118,6 +118,11 @@ const SOAKED: [(u64, &str); 14] = [
     ),
     (9231, "when all disks were put back, the checker forgot where a damaged file had ended"),
     (886903960887, "when all disks were put back, the checker forgot what a damaged file had held"),
+    (
+        20270110125,
+        "the checker demanded `--force` again, although the missing voter had left the voters",
+    ),
+    (20270110404, "the checker left no time for a slave that had missed the master's last append"),
     (
         2000333,
         "after one failed write of a restore's base, a node fetched what it could have built",
