@@ -172,6 +172,7 @@ pub fn advice(view: &ClusterView, status: &Status) -> Vec<Advice> {
     if !status.durability_now.waits_for.is_empty() && may_continue {
         all_advice.push(Advice::GoOnWithMajority { away: status.durability_now.awaited() });
     }
+    all_advice.extend(members::advise_election_without_absent_voters(view));
     if status.verdict == Verdict::Unavailable {
         all_advice.push(Advice::ReadHistory);
     }

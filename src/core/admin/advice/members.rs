@@ -7,6 +7,7 @@ use crate::admin::model::Status;
 use crate::admin::status::exclusion::{node_to_ask, refuses_answering_node};
 use crate::admin::view::ClusterView;
 use crate::next_step::{NextStep, ctl, quoted, run};
+use crate::policy::quorums::reports_needed;
 use crate::types::NodeId;
 
 /// A member that was not heard for this long has not just restarted.
@@ -52,6 +53,18 @@ fn may_listen_only_on_loopback(view: &ClusterView, at: &NodeLocation) -> bool {
 /// Of two voters, each has every commit, even without a master.
 fn is_only_other(view: &ClusterView, id: NodeId) -> bool {
     view.voters().len() == 2 && view.takes_part(id)
+}
+
+/// Beside a witness, half of the data voters can elect a master, unless durability `all` forbids it.
+pub(super) fn advise_election_without_absent_voters(view: &ClusterView) -> Option<Advice> {
+    let voters = view.voters();
+    let (running, away): (Vec<NodeId>, Vec<NodeId>) =
+        voters.iter().partition(|id| view.takes_part(**id));
+    let is_blocked = view.serving_master().is_none()
+        && running.len() < view.election_reports_needed()
+        && running.len() >= reports_needed(voters.len(), view.has_witness());
+    let away = Vec::from_iter(away.into_iter().map(|id| view.name(id))).join(" and ");
+    (is_blocked && view.raft_leader.is_some()).then_some(Advice::GoOnWithMajority { away })
 }
 
 /// The second way for each member that stays away, after the advice that brings it back.

@@ -230,7 +230,7 @@ fn a_master_without_its_majority_is_unavailable() {
     silence(&mut view, 3);
     let status = status(&view);
     assert_eq!(status.verdict, Verdict::Unavailable);
-    assert!(status.summary.contains("only 1 of the 2 voters"), "{}", status.summary);
+    assert!(status.summary.contains("needs 2 voters in sync and has only 1"), "{}", status.summary);
 }
 
 #[test]
