@@ -58,9 +58,10 @@ def lost_disk(site):
     wait_for('the advice', lambda: 'systemctl start packmaster-shop-n3.service' in ''.join(site.status(site.db1)['next']))
     join = f'cd /tmp; {join_command(site, "--name n3")} --service'
     assert 'Mount its disk' in fails(host, join)
-    succeeds(host, 'sudo ' + re.search('If n3 was a service, run `(.*?)`', (DEPLOY / 'guides/trouble.md').read_text())[1])
+    guide = DEPLOY / 'guides/trouble.md'
+    succeeds(host, 'sudo ' + re.search(r'If n3 was a service, run\s`(.*?)`', guide.read_text())[1])
     printed = succeeds(host, join)
-    admit = block(DEPLOY / 'guides/trouble.md', 'Admit it from another node')
+    admit = block(guide, '**Step 4: admit the new disk')
     assert f'on the host of n1 (10.0.0.1):\nnext: {admit}' in printed and 'Ready' not in printed, printed
     succeeds(site.db1, f'sudo {admit}')
     host.power_off()

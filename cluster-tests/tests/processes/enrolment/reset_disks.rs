@@ -161,7 +161,9 @@ fn the_guide_readmits_a_snapshot_from_before_the_first_invitation() {
     hosts.type_in(0, &set("2972", "'alone'"));
 
     hosts.advice(1, "If it runs already, see \"A node runs on an old copy\"");
-    hosts.type_in(0, &block("deploy/guides/trouble.md", "from before the first invitation"));
+    let open_port = block("deploy/guides/trouble.md", "from before the first invitation");
+    // n1 stops serving as soon as the others reach it, which may be before it has answered.
+    _ = hosts.attempt(0, &open_port);
     wait_for_problem(&hosts, 1, "transactions_lost");
     hosts.type_in(1, &hosts.advice(1, "member replace n1"));
     hosts.wait_healthy(1, 3);
