@@ -200,10 +200,10 @@ fn advice_restores_lost_files() {
     let stop = line(&cluster, master, &format!("{name} has lost votes or promises"));
     cluster.type_line(&stop).done();
     cluster.wait_ended(slave);
-    fs::remove_dir_all(&data[0]).unwrap();
+    fs::rename(&data[0], data[0].with_extension("aside")).unwrap();
     fs::rename(&kept, &data[0]).unwrap();
     let (_, start) =
-        stop.split_once("and start it: ").expect("the line says how to start the node");
+        stop.split_once("and start the node: ").expect("the line says how to start the node");
     cluster.launch_typed(slave, start);
 
     cluster.wait_for("the node to count", |cluster| {
