@@ -475,4 +475,14 @@ impl World {
         self.put(by, Input::Admin { request, message });
         request
     }
+
+    /// A cluster that has shrunk to one voter has no other base to compare with (TESTING.md, "A single node").
+    pub(super) fn end_wrong_builds_of_sole_voter(&mut self) {
+        if let Some(node) = self.wrong_builder
+            && !self.options.witness
+            && self.ledger.is_alone(node)
+        {
+            self.hosts[node].medium.lock().spoil_builds(0);
+        }
+    }
 }
