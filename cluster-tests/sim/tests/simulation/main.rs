@@ -98,7 +98,7 @@ const REMEMBERED: [(u64, &str); 16] = [
 ];
 
 /// The same for `Options::of_long_run`, which the soak uses.
-const SOAKED: [(u64, &str); 18] = [
+const SOAKED: [(u64, &str); 19] = [
     (1519, "a late registration of a proxy revoked oids that its own client had claimed"),
     (1630, "the checker took the history from a node that lacked the last epoch start"),
     (2083, "nobody ended a pause after a node that had just started had refused to"),
@@ -125,6 +125,10 @@ const SOAKED: [(u64, &str); 18] = [
     (20270110404, "the checker left no time for a slave that had missed the master's last append"),
     (20270110773, "durability `all` blocked an election beside a witness, and no advice said so"),
     (20270111784, "the simulator let the last voter build a wrong base, which no node can notice"),
+    (
+        20270112885,
+        "in an idle cluster, a node that had caught up during an election recovered forever",
+    ),
     (
         2000333,
         "after one failed write of a restore's base, a node fetched what it could have built",

@@ -154,8 +154,8 @@ impl Role {
             slog::info!(cx.log, "this node has never counted for commits, and takes part now"; "epoch" => epoch.0);
             return self.promise_epoch(epoch, cx);
         }
-        slog::warn!(cx.log, "this disk is new, or has lost its promise. The node counts for commits again after the \
-            next election, which follows by itself"; "epoch" => epoch.0);
+        slog::warn!(cx.log, "this disk is new, or has lost its promise. The node neither votes nor acknowledges \
+            until the next election, which follows by itself"; "epoch" => epoch.0);
         // Only an epoch after this one shows that the file has everything that this node has acknowledged.
         let unknown =
             LossBound { epoch, generation: Generation(u64::MAX), end: u64::MAX, bound: None };

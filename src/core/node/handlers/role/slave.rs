@@ -242,11 +242,16 @@ impl Slave {
             }
         }
         self.corrupt_appends.count_and_report(&outcome, self.master, append, cx);
+        let announced_epoch = self.announced.epoch;
         // Appended transactions are in the file, even if something after them in the message was wrong.
         self.learn_positions(append, comparison, old_tip.seq, cx);
+        // A recovery waits for the epoch's first announcement. In an idle cluster, no later append would follow it.
+        let may_end_recovery =
+            self.announced.epoch != announced_epoch && cx.voter.unrecovered_loss().is_some();
+        let should_reply = append.want_reply || may_end_recovery;
         if !appended.is_empty() {
             local_file::write_appended(old_tip.offset, concatenate_bytes(appended), cx);
-        } else if append.want_reply && outcome.is_ok() && !comparison.is_forked {
+        } else if should_reply && outcome.is_ok() && !comparison.is_forked {
             self.acknowledge_durable_tip(cx);
         }
         cx.emit(Event::Committed);
