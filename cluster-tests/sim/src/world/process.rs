@@ -124,6 +124,7 @@ impl World {
             follow_bytes: if self.options.cuts
                 || self.options.common_rot
                 || self.options.fills_disks
+                || self.options.returns_to_single_node
             {
                 4 << 10
             } else {
