@@ -361,8 +361,11 @@ impl Ledger {
         if let Some((_, data, ..)) = new.first() {
             // The master of an earlier epoch may not have told any node what it had committed. But it knows that
             // itself, and so do nodes that have heard of its pack.
-            let told_nobody =
-                self.masters.get(&tx.epoch).is_some_and(|(id, _)| *id == node as u64 + 1);
+            let told_nobody = match self.masters.get(&tx.epoch) {
+                Some((id, _)) => *id == node as u64 + 1,
+                // The ledger learns the masters from their messages, and a single node sends none.
+                None => self.is_alone(node),
+            };
             assert!(
                 tx.epoch == epoch || told_nobody || matches!(tx.kind, Kind::Seal { .. }),
                 "violated CommitNeedsOwnEpoch: node {} calls seq {seq} of epoch {} committed in epoch {epoch}",
