@@ -199,7 +199,10 @@ impl World {
             let by = self.rng.index(self.hosts.len());
             self.ask(by, Verb::ReplaceDisk(ReplaceDisk { node, ..ReplaceDisk::default() }));
         }
-        if status["verdict"] == "healthy" && nodes.iter().all(has_settled) {
+        // The role of a master does not show that it is leaving.
+        let mut problems = status["problems"].as_array().into_iter().flatten();
+        let is_anyone_leaving = problems.any(|problem| problem["code"] == "removal_waiting");
+        if status["verdict"] == "healthy" && nodes.iter().all(has_settled) && !is_anyone_leaving {
             self.members = Some(
                 nodes
                     .iter()

@@ -98,7 +98,7 @@ const REMEMBERED: [(u64, &str); 16] = [
 ];
 
 /// The same for `Options::of_long_run`, which the soak uses.
-const SOAKED: [(u64, &str); 21] = [
+const SOAKED: [(u64, &str); 22] = [
     (1519, "a late registration of a proxy revoked oids that its own client had claimed"),
     (1630, "the checker took the history from a node that lacked the last epoch start"),
     (2083, "nobody ended a pause after a node that had just started had refused to"),
@@ -131,6 +131,7 @@ const SOAKED: [(u64, &str); 21] = [
     ),
     (20270120264, "a join waited for a pack whose simulated steps were slower than the writers"),
     (20270120708, "the checker did not know the master of an epoch in which a node was alone"),
+    (20270121920, "the checker took a master that waited to leave for a member that stays"),
     (
         2000333,
         "after one failed write of a restore's base, a node fetched what it could have built",
