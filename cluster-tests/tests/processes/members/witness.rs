@@ -208,3 +208,22 @@ fn with_durability_all_the_other_node_is_elected_when_the_disk_of_the_master_is_
     }
     cluster.finish();
 }
+
+#[test]
+fn with_durability_all_the_advice_brings_commits_back_after_the_master_is_killed() {
+    let mut cluster = Builder::default().shipped_timing().witness().start();
+    cluster.ctl(&["config", "set", "durability", "all"]).done();
+    let master = cluster.master();
+    let slave = 1 - master;
+    commit(&cluster, master, b"on both nodes");
+    cluster.kill(master);
+    cluster.type_line(&cluster.advice(2, "durability majority")).done();
+    wait_alone(&cluster, slave);
+    assert!(
+        matches!(root(&cluster, slave), Loaded::Record(found) if found.ends_with(b"on both nodes"))
+    );
+    commit(&cluster, slave, b"alone");
+    cluster.launch(master);
+    wait_back(&cluster);
+    cluster.finish();
+}
