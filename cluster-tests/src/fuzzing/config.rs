@@ -3,13 +3,16 @@
 
 use packmaster::config::{Config, ConfigError, DurusAddress, RawConfig};
 
+/// A message shortens a long line only after so many characters.
+const QUOTED_CHARS_MIN: usize = 200;
+
 pub fn run(bytes: &[u8]) {
     let mut pieces = bytes.split(|byte| *byte == 0).map(String::from_utf8_lossy);
     let text = pieces.next().unwrap_or_default();
     let overrides: Vec<String> = pieces.map(String::from).collect();
     match Config::parse(&text, "fuzzed.toml", &overrides) {
         Ok(config) => check(&config, &text, &overrides),
-        Err(error) => check_error(&error),
+        Err(error) => check_error(&error, &overrides),
     }
 }
 
@@ -46,15 +49,17 @@ fn check(config: &Config, text: &str, overrides: &[String]) {
 }
 
 /// An error must tell the author of the file where it is.
-fn check_error(error: &ConfigError) {
+fn check_error(error: &ConfigError, overrides: &[String]) {
     let said = error.to_string();
     match error {
         ConfigError::Invalid { key, why } => {
             assert!(!key.is_empty() && !why.is_empty(), "{said}");
-            assert!(said.starts_with(key.as_str()), "{said}");
+            assert!(said.starts_with(&quoted_start(key)), "{said}");
         }
         ConfigError::Override { given, why } => {
-            assert!(said.contains(given.as_str()) && !why.is_empty(), "{said}");
+            assert!(overrides.contains(given) && !why.is_empty(), "{said}");
+            assert!(said.starts_with(&format!("--set {}", quoted_start(given))), "{said}");
+            assert!(said.ends_with(why.as_str()), "{said}");
         }
         ConfigError::Syntax { origin, message } => {
             assert!(origin.starts_with("fuzzed.toml"), "{said}");
@@ -64,4 +69,9 @@ fn check_error(error: &ConfigError) {
         }
         ConfigError::Read { .. } => panic!("unexpected error, since no file was read: {said}"),
     }
+}
+
+/// The part of a key or an override that a message must quote. It may leave out later lines and the rest of a long one.
+fn quoted_start(text: &str) -> String {
+    text.lines().take(1).flat_map(str::chars).take(QUOTED_CHARS_MIN).collect()
 }
