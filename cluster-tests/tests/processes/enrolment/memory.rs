@@ -1,6 +1,6 @@
 //! Nodes and a proxy in cgroups with a memory limit. The kernel kills a process that exceeds it.
 
-use cluster_tests::binary::{PREVIOUS, release};
+use cluster_tests::binary::{RELEASE_0_6, release};
 use cluster_tests::cgroup::MemoryCgroup;
 use cluster_tests::fixture::print;
 
@@ -122,10 +122,10 @@ fn the_memory_of_large_objects_is_free_again_for_a_pack() {
 
 #[test]
 #[ignore = "the long run"]
-fn long_run_a_proxy_of_the_previous_release_kills_no_node() {
-    let Some(previous) = release(PREVIOUS) else { return };
+fn long_run_a_proxy_of_release_0_6_kills_no_node() {
+    let Some(old) = release(RELEASE_0_6) else { return };
     let Some(mut site) =
-        start([SMALL_MIB, SMALL_MIB, SMALL_MIB, AMPLE_MIB], &format!("'{}'", previous.display()))
+        start([SMALL_MIB, SMALL_MIB, SMALL_MIB, AMPLE_MIB], &format!("'{}'", old.display()))
     else {
         return;
     };
