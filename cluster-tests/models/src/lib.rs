@@ -22,6 +22,7 @@ pub mod raft_rejoin;
 pub mod raft_voters;
 pub mod restore;
 pub mod saved_index;
+pub mod sole_voter;
 pub mod started_voter;
 pub mod switch;
 pub mod syncs;

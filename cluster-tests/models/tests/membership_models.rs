@@ -354,3 +354,12 @@ fn each_rule_of_a_started_voter_is_needed() {
         fall("started voter", StartedVoter::new(STARTED).without(rule), "MajorityElects");
     }
 }
+
+#[test]
+fn a_sole_voter_must_store_its_term_before_it_sends() {
+    use packmaster_models::sole_voter::{Rule, Scope, SoleVoter};
+    let _guard = one_at_a_time();
+    let model = || SoleVoter::new(Scope { terms: 3, entries: 3 });
+    hold("sole voter", model());
+    fall("sole voter", model().without(Rule::TermStoredFirst), "RaftLogAgreed");
+}
