@@ -377,6 +377,7 @@ mutants! {
     PromiseAwaitsRaft: "after the loss of a master, the voters promise while Raft stores the fence", "packmaster 0.4.0";
     @not_exported
     LeadGivenToAnyVoter: "a leaving Raft leader hands over to a voter that has the log", "packmaster 0.6.0";
+    LeadsBeforeTermStored: "a Raft leader sends nothing before its term is stored", "packmaster 0.7.0";
     // Commits and memory.
     ResentWithoutEnd: "a commit is abandoned after a few masters have failed with it", "packmaster 0.6.0";
     ResentForNobody: "a commit whose client has left is not sent again after a failure", "packmaster 0.6.0";

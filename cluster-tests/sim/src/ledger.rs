@@ -34,6 +34,7 @@
 //! | OneFile | every election | `messages::on_elect` |
 //! | InStep | every heartbeat | `in_step` |
 //! | RaftLogAgreed | every durable record of a Raft log | `raft::on_raft_record` |
+//! | TermStoredFirst | every message of a Raft leader or candidate | `raft::check_term_is_stored` |
 //! | Frontiers | every heartbeat | `messages::on_heartbeat` |
 //! | ReadIsCommittedPrefix, SessionMonotone, GenerationEquivalent, ReferencesClosed | the end | `history` |
 //! | RotNeverLeaves | every load | `client` |

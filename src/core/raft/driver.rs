@@ -5,9 +5,11 @@
 //! ticks, heartbeats and answers continue while a disk is slow. Only one record is written at a time; readies that come
 //! in the meantime are merged into the next record, which is also the group commit.
 //!
-//! * A leader's messages are sent at once. Its own copy counts only after `persisted`.
-//! * So are pre-votes and answers to heartbeats, which promise nothing. If those waited for a slow disk, the leader
-//!   would find no majority in time, and resign.
+//! * A leader's messages are sent at once if its term is stored. Its own copy counts only after `persisted`. raft-rs
+//!   assumes that the election has stored the term, but the only voter wins without sending a message. After a crash
+//!   it would lead the same term again, with other entries. (Model: `sole_voter`.)
+//! * Pre-votes and answers to heartbeats promise nothing, and are sent at once. If those waited for a slow disk, the
+//!   leader would find no majority in time, and resign.
 //! * All other messages wait until the record of their ready and all earlier ones are durable. A ready that changes
 //!   only the commit index needs no record for its messages: they are sent at once if no earlier ready is waiting.
 //! * Committed entries are returned when raft-rs considers them committed and they are durable here, and a leader's
@@ -158,6 +160,8 @@ pub struct Driver {
     /// Number of the last record that `poll` returned.
     last_record_number: u64,
     applied_index: u64,
+    /// The term on the disk.
+    stored_term: u64,
     /// Output that was produced outside `poll`.
     out: RaftOutput,
     /// A new commit index gets no record of its own.
@@ -205,6 +209,7 @@ impl Driver {
             batch_being_written: None,
             last_record_number: 0,
             applied_index,
+            stored_term: hard_state.term,
             out: RaftOutput { snapshot_to_restore, ..Default::default() },
             defers_commit_index_write: false,
         })
@@ -365,6 +370,11 @@ impl Driver {
         self.raw_node.raft.term
     }
 
+    /// Whether a restart would remember the present term. Until then, a leader must tell nobody of it.
+    pub(crate) fn is_term_stored(&self) -> bool {
+        self.stored_term == self.term()
+    }
+
     /// Whether this node has never voted nor stored an entry, as far as its log knows.
     pub fn is_blank(&self) -> bool {
         self.term() == 0 && self.last_index() == 0
@@ -482,6 +492,9 @@ impl Driver {
             panic!("record {number} is durable, but none is at the disk");
         };
         assert_eq!(number, expected, "one record at a time");
+        if let Some(hard_state) = &batch.record.hard_state {
+            self.stored_term = hard_state.term;
+        }
         let PersistBatch { last_ready_number, leader_snapshot_index, held_messages, .. } = batch;
         self.on_readies_durable(last_ready_number, leader_snapshot_index, held_messages);
         if !self.next_batch.must_sync_before_sending && self.next_batch.last_ready_number != 0 {
@@ -532,6 +545,9 @@ impl Driver {
         let number = ready.number();
         let mut messages = ready.take_messages();
         let mut held = ready.take_persisted_messages();
+        if !self.is_term_stored() && !mutant!(LeadsBeforeTermStored) {
+            held.append(&mut messages);
+        }
         messages.extend(held.extract_if(.., |message| may_send_before_durable(message)));
         let committed = ready.take_committed_entries();
         self.add_ready_to_log_and_batch(&ready);

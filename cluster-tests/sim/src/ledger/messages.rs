@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use packmaster_proto::control::peer_message::Kind as Message;
-use packmaster_proto::control::{Beat, Elect, FenceReport, PeerMessage, QuarantineCause};
+use packmaster_proto::control::{Beat, Elect, FenceReport, PeerMessage, QuarantineCause, Rejoined};
 use packmaster_proto::replication as pb;
 use packmaster_proto::replication::client_reply::Answer;
 
@@ -43,6 +43,9 @@ impl Ledger {
                 self.is_unheard(from, (lived_us, round_us), beat);
                 self.on_heartbeat(from, beat);
             }
+            Some(
+                Message::Raft(raft) | Message::Rejoined(Rejoined { snapshot: Some(raft), .. }),
+            ) => self.check_term_is_stored(from, raft),
             Some(Message::Fetch(fetch)) => self.on_fetch(from, fetch),
             Some(Message::ClientReply(reply)) => self.on_client_reply(from, reply),
             _ => {}

@@ -1,12 +1,17 @@
-//! Checks RaftLogAgreed: at each index of the Raft log, all disks have the same committed command, for ever. Also
-//! tracks when a node that has lost its log has regained everything that it may have helped to commit.
+//! Checks RaftLogAgreed: at each index of the Raft log, all disks have the same committed command, for ever. That
+//! needs TermStoredFirst. Also tracks when a node that has lost its log has regained everything that it may have helped
+//! to commit.
 
 use std::collections::BTreeMap;
 
-use packmaster_proto::control::RaftRecord;
+use packmaster_proto::control::{RaftMessage, RaftRecord};
 
 use super::{DiskCondition, Ledger};
 use crate::parse::{Hash, sha};
+
+/// raft-rs's types of the messages in which a node uses a term as its own: an append, a request for votes, a snapshot,
+/// a heartbeat, and the order to take over.
+const IN_OWN_TERM: [u32; 5] = [3, 5, 7, 8, 14];
 
 /// The state of one node's log that results from its durable records.
 #[derive(Default)]
@@ -24,6 +29,8 @@ pub(super) struct RaftLogs {
     committed: BTreeMap<u64, (u64, Hash, usize)>,
     /// Nodes that have lost their log, and the greatest index that was committed by then.
     lost: BTreeMap<usize, u64>,
+    /// The term in each node's last durable record that has one.
+    stored_terms: BTreeMap<usize, u64>,
 }
 
 impl Ledger {
@@ -52,6 +59,16 @@ impl Ledger {
         self.raft.lost.contains_key(&node)
     }
 
+    pub(super) fn check_term_is_stored(&self, from: usize, message: &RaftMessage) {
+        let stored = self.raft.stored_terms.get(&from).copied().unwrap_or(0);
+        assert!(
+            message.term <= stored || !IN_OWN_TERM.contains(&message.msg_type),
+            "violated TermStoredFirst: node {} speaks in term {}, but its disk has term {stored}",
+            from + 1,
+            message.term
+        );
+    }
+
     /// To be called when a node begins to write a record: a crash may leave it complete.
     pub fn on_raft_write(&mut self, node: usize, record: &RaftRecord) {
         let index = record.snapshot.as_ref().map_or(0, |snapshot| snapshot.index);
@@ -74,6 +91,7 @@ impl Ledger {
             log.entries.insert(entry.index, (entry.term, sha(&[&entry.data])));
         }
         let Some(state) = &record.hard_state else { return };
+        self.raft.stored_terms.insert(node, state.term);
         if state.commit <= log.compared {
             return;
         }

@@ -32,6 +32,7 @@ mod packs;
 mod quarantine;
 mod repeats;
 mod restarts;
+mod sole_voter;
 mod status;
 mod tight_disks;
 
@@ -62,6 +63,7 @@ pub fn story_for(mutant: Mutant) -> Option<Story> {
         M::UnknownBoundCounts => losses::no_node_is_elected_while_the_last_commits_are_missing,
         M::RaftLogMadeAnew => losses::a_node_that_has_lost_its_raft_log_does_not_vote,
         M::RaftSendsEarly => losses::a_raft_entry_is_not_acknowledged_before_it_is_durable,
+        M::LeadsBeforeTermStored => sole_voter::a_sole_voter_dies_before_its_term_is_stored,
         M::NeededVoterLeaves => members::a_needed_voter_stays_until_the_absent_one_is_removed,
         M::CutOffNodeJudges => {
             status::a_node_that_is_cut_off_does_not_deny_the_commits_of_the_others

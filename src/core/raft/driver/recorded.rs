@@ -154,6 +154,7 @@ fn restore_driver(saved: RecordedDriverState) -> Option<Driver> {
         id,
         members,
         greatest_member_id: saved.greatest_member_id,
+        stored_term: raw_node.raft.term,
         raw_node,
         next_batch: PersistBatch::default(),
         batch_being_written: None,

@@ -161,6 +161,14 @@ impl Setup {
         cluster
     }
 
+    /// Starts node 0 as the only voter, and adds node 1 as its learner.
+    pub fn start_voter_and_learner(&mut self) -> &mut Scenario {
+        let cluster = self.changing_members().schedule_starts(1);
+        cluster.commit(2);
+        cluster.add_learner();
+        cluster
+    }
+
     /// Starts nodes that import a plain file without objects. Returns before any of them has touched its disk.
     pub fn start_importing_voters(&mut self, count: usize) -> &mut Scenario {
         self.hooks.import = Some(first_files::plain_file(1));
@@ -168,7 +176,10 @@ impl Setup {
     }
 
     fn schedule_starts(&mut self, nodes: usize) -> &mut Scenario {
-        assert!(nodes > 1, "a story knows the roles from messages, so it needs several nodes");
+        assert!(
+            nodes + self.options.spares > 1,
+            "a story knows the roles from messages, so it needs several nodes"
+        );
         assert!(self.cluster.is_none(), "a story starts only one cluster");
         let options = Options { nodes, clients: nodes, ..self.options.clone() };
         let trace = Trace::new(std::env::var("SIM_ECHO").is_ok());

@@ -39,7 +39,7 @@ impl Voter {
 
 /// Helps members that have lost their Raft log.
 pub fn help_rejoining_members(cx: &mut Context) {
-    if !cx.raft.driver().is_leader() {
+    if !cx.raft.driver().is_leader() || !cx.raft.driver().is_term_stored() {
         return;
     }
     let rejoining = |node| {
