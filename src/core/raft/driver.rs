@@ -238,6 +238,10 @@ impl Driver {
         if self.is_leader() && !self.members.voters.contains(&self.id) {
             self.raw_node.raft.become_follower(self.raw_node.raft.term, 0);
         }
+        if self.members.voters.len() == 1 {
+            // Any answer to its pre-vote would now make it leader, without the check in `may_campaign`.
+            self.withdraw_candidacy();
+        }
     }
 
     /// Whether this node is a voter in Raft.

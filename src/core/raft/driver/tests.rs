@@ -743,3 +743,25 @@ fn the_only_voter_campaigns_when_its_entries_are_stored() {
     cluster.driver(2).campaign();
     assert!(cluster.driver(2).is_leader());
 }
+
+/// raft-rs panics if a node becomes leader with entries that it has not stored.
+#[test]
+fn a_candidate_that_becomes_the_only_voter_first_stores_its_entries() {
+    let mut cluster = Cluster::new(2);
+    cluster.driver(2).campaign();
+    cluster.settle();
+    cluster.driver(2).propose(b"unstored".to_vec()).unwrap();
+    cluster.poll(NodeId(2));
+    while cluster.deliver() {}
+    cluster.poll(NodeId(1));
+    let driver = cluster.driver(1);
+    driver.campaign();
+    driver.set_members(&[NodeId(1)], &[NodeId(2)], NodeId(2));
+    let msg_type = MessageType::MsgRequestPreVoteResponse as u32;
+    let term = driver.term() + 1;
+    driver.step(&RaftMessage { msg_type, from: 2, to: 1, term, ..Default::default() }).unwrap();
+    assert!(!driver.is_leader());
+    cluster.write(NodeId(1));
+    cluster.driver(1).campaign();
+    assert!(cluster.driver(1).is_leader());
+}
