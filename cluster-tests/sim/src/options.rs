@@ -52,6 +52,8 @@ pub struct Options {
     /// With `spares`: the first two nodes stay voters, so that the disk of the third one may be damaged, reset or
     /// replaced.
     pub two_stay: bool,
+    /// With `spares`: they join as learners, and no other change of the members is asked for.
+    pub only_learners_join: bool,
     /// A member is away for long, while other members get new disks or rejoin. No other disk is damaged.
     pub away: bool,
     /// A node starts with a Raft log that lacks changes of the members.
@@ -115,6 +117,8 @@ pub struct Options {
     pub wrong_clock: bool,
     /// Small files get a saved index, too, so that nodes start without verifying all of them.
     pub indexes: bool,
+    /// Of 1,000 processes that start during the faults, this many get a slow disk and die within a second or so.
+    pub early_death_permille: u64,
     /// Whether faults are injected at all.
     pub faults: bool,
     /// Weights for kinds of faults (see `weight`) that replace those of the seed.
@@ -221,6 +225,7 @@ impl Default for Options {
             spares: 0,
             witness: false,
             two_stay: false,
+            only_learners_join: false,
             away: false,
             missed_changes: None,
             loses_disk: false,
@@ -252,6 +257,7 @@ impl Default for Options {
             restores: false,
             wrong_clock: false,
             indexes: false,
+            early_death_permille: 0,
             faults: true,
             favour: Vec::new(),
             every_us: None,
@@ -355,6 +361,23 @@ impl Options {
             last_pack_permille: 0,
             ..Options::default()
         }
+    }
+
+    /// A single node that others join. It often dies soon after a start, and one node often builds wrong bases.
+    pub fn with_sole_voter() -> Options {
+        Options {
+            nodes: 1,
+            spares: 2,
+            early_death_permille: 400,
+            favour: vec![(weight::CRASH, 30), (weight::PACK, 20), (weight::WRONG_BUILD, 15)],
+            siege_permille: 0,
+            ..Options::default()
+        }
+    }
+
+    /// Like `with_sole_voter`, and it stays the only voter.
+    pub fn with_learners() -> Options {
+        Options { only_learners_join: true, ..Options::with_sole_voter() }
     }
 
     /// Two proxies, with restores and an archive.

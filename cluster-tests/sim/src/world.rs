@@ -527,6 +527,7 @@ impl World {
             | Event::RaftDone { node, life, .. }
             | Event::RaftLook { node, life }
             | Event::Pulse { node, life }
+            | Event::EarlyDeath { node, life }
             | Event::Prefetch { node, life, .. }
             | Event::JobStep { node, life, .. } => Some((*node, *life)),
             _ => None,
@@ -587,6 +588,7 @@ impl World {
             Event::Proxy(event) => self.on_proxy_event(event),
             Event::Obstacle(event) => self.on_obstacle_event(event),
             Event::CopierTurn { copier } => self.copier_turn(copier),
+            Event::EarlyDeath { node, .. } => self.die_early(node),
             Event::Fault => self.next_fault(),
             Event::Resume { node } => self.resume(node),
             Event::Uncut { way } => self.uncut(way),

@@ -14,6 +14,10 @@ pub fn options_of(seed: u64) -> Options {
     if rng.chance(200) {
         return Options::of_mishaps(seed);
     }
+    // Every cluster that grows from one node passes through these states.
+    if rng.chance(250) {
+        return if rng.chance(500) { Options::with_sole_voter() } else { Options::with_learners() };
+    }
     let mut kinds = under_random_faults();
     kinds.extend(around_one_hardship(&mut rng));
     kinds.swap_remove(rng.index(kinds.len()))

@@ -122,6 +122,10 @@ pub(super) enum Event {
         copier: usize,
     },
     Fault,
+    EarlyDeath {
+        node: usize,
+        life: u64,
+    },
     Resume {
         node: usize,
     },

@@ -204,6 +204,24 @@ impl World {
         true
     }
 
+    /// Perhaps lets a process that has just started die while its first writes are on their way.
+    pub(super) fn plan_early_death(&mut self, node: usize) {
+        let permille = self.options.early_death_permille;
+        if permille == 0 || self.mending || !self.rng.chance(permille) {
+            return;
+        }
+        self.hosts[node].slow = self.rng.between(1, 300);
+        let after = self.rng.between(1000, 1_200_000);
+        self.at(after, Event::EarlyDeath { node, life: self.hosts[node].life });
+    }
+
+    pub(super) fn die_early(&mut self, node: usize) {
+        let (power, down_us) = (self.rng.chance(500), self.rng.between(1000, 200_000));
+        if !self.mending && self.inject(&Fault::Crash { node, power, down_us }) {
+            self.count("death soon after a start");
+        }
+    }
+
     pub(super) fn stop(&mut self, node: usize, down_us: u64) {
         self.hosts[node].stop_down_us = down_us;
         self.hosts[node].stopping = true;

@@ -99,6 +99,11 @@ impl World {
         // With `force`, the cluster can shrink to a single node.
         let force = self.rng.chance(300);
         let verb = match self.rng.chance(600) {
+            _ if self.options.only_learners_join => Verb::AddMember(AddMember {
+                node: name,
+                role: "learner".into(),
+                ..Default::default()
+            }),
             _ if self.rng.chance(200) => {
                 let role = if self.rng.chance(500) { "learner" } else { "voter" };
                 let change = Some(MemberChange { role: Some(role.into()), ..Default::default() });

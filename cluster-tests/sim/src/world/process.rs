@@ -288,6 +288,7 @@ impl World {
             self.pulse(node, life);
         }
         self.wake_soon(node, 0);
+        self.plan_early_death(node);
     }
 
     /// Ends the process at once. With `power`, the machine may lose what was not synced.
