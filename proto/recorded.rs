@@ -96,6 +96,7 @@ messages!(
     control::SpaceReport,
     control::TailLost,
     control::LostEnd,
+    control::DiscardedBase,
     proxy::LinkMessage,
     proxy::Load,
     control::ArchiveDirectory,

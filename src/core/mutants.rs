@@ -378,6 +378,10 @@ mutants! {
     @not_exported
     LeadGivenToAnyVoter: "a leaving Raft leader hands over to a voter that has the log", "packmaster 0.6.0";
     LeadsBeforeTermStored: "a Raft leader sends nothing before its term is stored", "packmaster 0.7.0";
+    // Wrong bases.
+    BaseUnchecked: "a base is checked against the records that it was built from", "packmaster 0.7.0";
+    WrongBuilderStays: "a master that finds its own base wrong hands over, and the pack goes on", "design";
+    WrongBaseForgotten: "the status names a node with a wrong or differing base, also after its restart", "design";
     // Commits and memory.
     ResentWithoutEnd: "a commit is abandoned after a few masters have failed with it", "packmaster 0.6.0";
     ResentForNobody: "a commit whose client has left is not sent again after a failure", "packmaster 0.6.0";

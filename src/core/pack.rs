@@ -21,7 +21,7 @@
 //! | scan, in the master's mark and in each build | the file | the transactions after its base | finds the offsets |
 //! | walk, in the mark; in a build only if F is after P | kept records | | finds the dead objects |
 //! | walk and write | kept records | | the order depends on the references |
-//! | read back | the new base | all of it, and each block | the nodes compare both |
+//! | read back | the new base | all of it, and each block | compares it with its source, and with other nodes |
 //! | open | the new base | | finds its objects |
 //!
 //! A walk looks each reference up once, and each kept object once more. The scan hashes the base too, if no checksums
@@ -35,6 +35,7 @@ pub mod layout;
 mod mark;
 mod output;
 mod pace;
+mod read_back;
 mod skip_damage;
 mod verify_blocks;
 mod walk;
@@ -247,10 +248,10 @@ pub enum JobError {
     /// Reading or writing has failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// The two passes of a restore have produced different bytes from the same records.
+    /// The base that was read back is not what its source gives.
     #[error(
-        "two builds of the same state differ, so the disk or memory of this node is probably faulty: check or replace \
-         it"
+        "the new file differs from the records that it was built from, so it was discarded. The disk or memory of this \
+         host is probably faulty: check or replace it"
     )]
     BuildsDiffer,
 }

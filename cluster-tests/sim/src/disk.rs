@@ -32,7 +32,7 @@ pub use damage::{DamageTarget, Image, LostFile};
 pub use memory::MemoryCorruptionDisk;
 use packmaster_core::storage::{Disk, DiskError, DiskFile, SYNC_FILE_VERB};
 use trouble::DiskFaults;
-pub use trouble::{Error, FreeSpace};
+pub use trouble::{BuildDefect, Error, FreeSpace};
 
 const SECTOR: usize = 512;
 

@@ -139,7 +139,7 @@ pub enum Fault {
         nearly_us: u64,
         us: u64,
     },
-    /// The next `builds` bases that this node builds contain a flipped bit, without any error.
+    /// The next `builds` bases that this node builds contain wrong bytes, without any error.
     WrongBuild {
         node: usize,
         builds: u32,

@@ -509,7 +509,6 @@ impl World {
         self.trace.set_now(at);
         self.book.now_us = at;
         self.handle(event);
-        self.end_wrong_builds_of_sole_voter();
         self.check_claims_if_due();
         self.events += 1;
         assert!(self.events < EVENTS_MAX, "violated Liveness: the cluster never becomes idle");

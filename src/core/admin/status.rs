@@ -276,13 +276,23 @@ fn corruption_status(view: &ClusterView, found: &Rot) -> CorruptionStatus {
 }
 
 fn differing_base_message(view: &ClusterView, member: &Member) -> Option<String> {
-    let odd = view.state.odd_builds.iter().find(|odd| odd.node == member.id)?;
-    Some(format!(
-        "for generation {} it built base {}, but two other nodes built a different one: check or replace its disk and \
-         memory",
-        odd.generation,
-        to_hex(&odd.base_hash)
-    ))
+    if let Some(odd) = view.state.odd_builds.iter().find(|odd| odd.node == member.id) {
+        return Some(format!(
+            "for generation {} it built base {}, but two other nodes built a different one: check or replace its disk \
+             and memory",
+            odd.generation,
+            to_hex(&odd.base_hash)
+        ));
+    }
+    let discarded = view.beat(NodeId(member.id))?.report().discarded_base?;
+    let finding = if discarded.matches_source {
+        "a different file than the voters, and now uses theirs. If there was only one voter, either file may be the \
+         wrong one: follow \"A pack builds a wrong file\" in guides/trouble.md before the next pack"
+    } else {
+        "a file that differed from its source, and discarded it, so no data has changed: check or replace its disk \
+         and memory, and then pack again"
+    };
+    Some(format!("for generation {} it built {finding}", discarded.generation))
 }
 
 fn anomalies_about_node(view: &ClusterView, id: NodeId) -> Vec<NodeAnomalyStatus> {

@@ -49,7 +49,7 @@ struct ActivePackSchedule {
     majority_ready_since: Option<Now>,
     /// Since when no remaining node has been able to build, although too few nodes are ready.
     no_builder_left_since: Option<Now>,
-    /// Since when the master, whose base was outvoted, has had no node to hand over to.
+    /// Since when the master, whose base is wrong, has had no node to hand over to.
     no_successor_since: Option<Now>,
     /// Since when the master has been told to hold commits for the handover.
     handover_started_at: Option<Now>,
@@ -71,7 +71,7 @@ impl ActivePackSchedule {
     fn successor_of_master(&self, view: &ControllerView<'_>, pack: &Pack) -> Option<NodeId> {
         let tried_ms = self.handover_started_at.map_or(0, |since| view.now.since_ms(since));
         let (master, _) = view.state.master()?;
-        let hands_over = Settings::of(view.state).hand_over || pack.is_outvoted(master);
+        let hands_over = Settings::of(view.state).hand_over || has_wrong_base(view, pack, master);
         if tried_ms >= 3 * view.straggler_ms() {
             return None;
         }
@@ -205,7 +205,8 @@ impl Controller {
     fn why_no_transfer_target(&mut self, view: &ControllerView<'_>, pack: &Pack) -> Option<String> {
         let (master, _) = view.state.master()?;
         let running = &mut self.pack_scheduler.active_pack;
-        if !pack.is_outvoted(master) || running.successor_of_master(view, pack).is_some() {
+        if !has_wrong_base(view, pack, master) || running.successor_of_master(view, pack).is_some()
+        {
             running.no_successor_since = None;
             return None;
         }
@@ -499,8 +500,9 @@ fn why_too_many_builds_failed(view: &ControllerView<'_>, pack: &Pack) -> Option<
     let voters = view.state.voters();
     let failed: Vec<(NodeId, &str)> =
         voters.iter().filter_map(|id| Some((*id, why_build_failed(view, pack, *id)?))).collect();
-    // A master whose base was outvoted hands over to a node with the right base.
-    let by_master = failed.iter().any(|(id, _)| *id == master) && !pack.is_outvoted(master);
+    // A master with a wrong base hands over to a node with the right base.
+    let by_master =
+        failed.iter().any(|(id, _)| *id == master) && !has_wrong_base(view, pack, master);
     let causes = failed.iter().map(|(id, why)| format!("{}: {why}", member_name(view, *id)));
     let count = failed.len();
     let total = voters.len();
@@ -567,6 +569,12 @@ fn why_build_failed<'a>(view: &'a ControllerView<'_>, pack: &Pack, id: NodeId) -
         PackObstacle::Failed(why) => Some(why),
         PackObstacle::LacksState(_) => None,
     }
+}
+
+/// Whether the node's base was outvoted, or has failed the node's own check.
+fn has_wrong_base(view: &ControllerView<'_>, pack: &Pack, id: NodeId) -> bool {
+    let has_noticed = reported_progress(view, pack, id).is_some_and(|report| report.is_base_wrong);
+    pack.is_outvoted(id) || (has_noticed && !mutant!(WrongBuilderStays))
 }
 
 fn build_phase_and_bytes(view: &ControllerView<'_>, pack: &Pack, id: NodeId) -> (String, u64) {

@@ -272,7 +272,7 @@ fn assemble_core(
         last_step_cost: StepCostCounters::default(),
         role: Role::None,
         clients: DurusClientHandler::new(&setup, file.shelf()),
-        generations: GenerationHandler::default(),
+        generations: GenerationHandler::new(&*setup.disk)?,
         repair: repair::BlockRepair::default(),
         reconstruction: reconstruct::FileReconstructor::new(set_aside::read(&*setup.disk)?),
         scrub,

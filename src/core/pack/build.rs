@@ -4,25 +4,23 @@
 //! last, when it is known. Then the whole file is read and hashed for the seal. So the seal covers the bytes that can
 //! be read, not those that should have been written.
 //!
-//! In a pack, the nodes find wrong bytes by comparing their bases. But the state of a restore may be on one node only,
-//! whose base the others then fetch. So a restore makes a second pass over the records, which hashes them and writes
-//! nothing. It fails unless the file has that hash.
+//! A build fails unless those bytes have the checksum of the records as they were read (`read_back`). The state of a
+//! restore may be in one file that is not kept afterwards. So a restore takes the time for a second pass instead, which
+//! reads and hashes the records again, and writes nothing.
 
 use std::sync::Arc;
 
 use roaring::RoaringTreemap;
-use sha1::{Digest, Sha1};
 
 use super::blocks::BlockHasher;
 use super::output::PackOutputWriter;
+use super::read_back::{BaseReadBack, Expected};
 use super::walk::{IndexBuildingScan, IndexedRecordReader, ReachabilityWalk};
 use super::{
     FinishedBase, JobError, JobOutcome, JobStepResult, MarkJob, MarkResult, OBJECTS_PER_STEP_MAX,
-    RunBoth, STEP_BYTES, TWO_THREAD_STEP_BYTES, scale_progress,
+    RunBoth, STEP_BYTES, scale_progress,
 };
-use crate::shelf::{
-    self, DamageMap, OffsetMapLayout, OidMap, PREFIX, Reader, SlotValueGenerator, TxMeta,
-};
+use crate::shelf::{self, DamageMap, OffsetMapLayout, OidMap, PREFIX, SlotValueGenerator, TxMeta};
 use crate::storage::Disk;
 use crate::storage::table_file::DataFileIdentity;
 use crate::storage::task::CURRENT;
@@ -76,16 +74,6 @@ enum BuildStage {
     },
     Hash(Box<BaseWriter>, Box<BaseReadBack>),
     Over,
-}
-
-/// Reads the written base back, and hashes it.
-struct BaseReadBack {
-    reader: Reader,
-    hashed_bytes: u64,
-    file_hasher: Sha1,
-    block_hasher: Option<BlockHasher>,
-    /// The value that `file_hasher` must have, as computed by the second pass of a restore.
-    expected_hash: Option<Chain>,
 }
 
 /// A base while it is written: the source of its records, the output file, and the new offsets.
@@ -168,7 +156,9 @@ impl BuildBaseJob {
             | BuildStage::Rest(base, _)
             | BuildStage::Map { base, .. } => self.bytes_read_before_writing + base.io_bytes(),
             BuildStage::Hash(base, read_back) => {
-                self.bytes_read_before_writing + base.io_bytes() + read_back.hashed_bytes
+                self.bytes_read_before_writing
+                    + base.io_bytes()
+                    + read_back.hashed_and_total_bytes().0
             }
         }
     }
@@ -199,7 +189,7 @@ impl BuildBaseJob {
             }
             BuildStage::Hash(base, mut read_back) => {
                 read_back.hash_next_piece(run_both)?;
-                let (part, whole) = (read_back.hashed_bytes, read_back.reader.end());
+                let (part, whole) = read_back.hashed_and_total_bytes();
                 if part == whole {
                     let built = self.finish(*base, *read_back, disk)?;
                     return Ok(JobStepResult::Done(JobOutcome::Built(built)));
@@ -360,10 +350,12 @@ impl BuildBaseJob {
         mut slot: u64,
     ) -> Result<u32, JobError> {
         let until = shape.slots.min(slot + STEP_BYTES / shape.width);
+        let mut values = Vec::new();
         while slot < until {
-            slot_generator.push(slot, base.index.get(Oid(slot)), base.output.buffer_with_space()?);
+            slot_generator.push(slot, base.index.get(Oid(slot)), &mut values);
             slot += 1;
         }
+        base.output.push(&values)?;
         if slot < shape.slots {
             self.stage =
                 BuildStage::Map { base, slot_generator, map_layout: shape, next_slot: slot };
@@ -377,18 +369,19 @@ impl BuildBaseJob {
             base.output.file.write_at(BASE_LENGTH_OFFSET, &length.to_be_bytes())?;
             if self.restore_params.is_some() && !mutant!(RestoreBuiltOnce) {
                 self.bytes_read_before_writing += base.record_reader.bytes_read;
-                base.begin_second_pass(length)?;
+                base.begin_second_pass(length);
                 self.begin_walk_from_root(*base);
                 return Ok(500);
             }
         }
-        let read_back = BaseReadBack {
-            reader: Reader::new(base.output.file.clone(), base.output.end()),
-            hashed_bytes: 0,
-            file_hasher: Sha1::new(),
-            block_hasher: self.hash_block_bytes.map(BlockHasher::new),
-            expected_hash,
+        let expected = match expected_hash {
+            Some(hash) => Expected::Hash(hash),
+            None => {
+                Expected::Checksum { head: head_of_base(length), checksum: base.output.checksum() }
+            }
         };
+        let file = base.output.file.clone();
+        let read_back = BaseReadBack::new(file, base.output.end(), self.hash_block_bytes, expected);
         self.stage = BuildStage::Hash(base, Box::new(read_back));
         Ok(900)
     }
@@ -399,32 +392,15 @@ impl BuildBaseJob {
         read_back: BaseReadBack,
         disk: &dyn Disk,
     ) -> Result<FinishedBase, JobError> {
-        let before = Chain(read_back.file_hasher.finalize().into());
-        if read_back.expected_hash.is_some_and(|wanted| wanted != before) {
-            return Err(JobError::BuildsDiffer);
-        }
+        let (before, block_hasher) = read_back.finish()?;
         let generation = self.generation.filter(|_| self.writes_seal);
-        base.seal_and_sync(before, read_back.block_hasher, generation, self.restore_params, disk)
+        base.seal_and_sync(before, block_hasher, generation, self.restore_params, disk)
     }
 }
 
-impl BaseReadBack {
-    fn hash_next_piece(&mut self, run_both: Option<RunBoth>) -> Result<(), JobError> {
-        let step_bytes = if run_both.is_some() { TWO_THREAD_STEP_BYTES } else { STEP_BYTES };
-        let len = step_bytes.min(self.reader.end() - self.hashed_bytes);
-        let bytes = self.reader.bytes(self.hashed_bytes, len as usize)?;
-        let mut hash_blocks = || self.block_hasher.iter_mut().for_each(|blocks| blocks.push(bytes));
-        let mut hash_file = || self.file_hasher.update(bytes);
-        match run_both {
-            Some(run_both) => run_both(&mut hash_blocks, &mut hash_file),
-            None => {
-                hash_blocks();
-                hash_file();
-            }
-        }
-        self.hashed_bytes += len;
-        Ok(())
-    }
+/// The bytes before the first record. `length` is that of all records.
+fn head_of_base(length: u64) -> Vec<u8> {
+    [&PREFIX[..], &length.to_be_bytes()].concat()
 }
 
 impl BaseWriter {
@@ -440,20 +416,18 @@ impl BaseWriter {
         if history.file.is_named(CURRENT).unwrap_or(false) {
             output.sync_rarely_until_commit(history.file.clone(), history.read_and_total_bytes().0);
         }
-        output.push(PREFIX)?;
-        output.push(&[0; 8])?;
+        output.push_head(&head_of_base(0));
         let record_reader = history.record_reader();
         let index = OidMap::new();
         Ok(BaseWriter { history, record_reader, kept_oids, removed_oids, output, index })
     }
 
     /// Begins the second pass. It shares the source's index with the first, but each read checks the record's oid.
-    fn begin_second_pass(&mut self, length: u64) -> Result<(), JobError> {
+    fn begin_second_pass(&mut self, length: u64) {
         self.record_reader = self.history.record_reader();
         self.index = OidMap::new();
         self.output.begin_second_pass();
-        self.output.push(PREFIX)?;
-        Ok(self.output.push(&length.to_be_bytes())?)
+        self.output.push_head(&head_of_base(length));
     }
 
     /// The objects to write after those that the walk has `seen`.
@@ -503,12 +477,11 @@ impl BaseWriter {
             self.output.flush()?;
             let mut read_back = vec![0; seal.bytes.len()];
             self.output.file.read_at(seal_offset, &mut read_back)?;
-            if read_back == seal.bytes {
-                self.output.file.identify(
-                    DataFileIdentity { generation, base_hash: seal.chain },
-                    self.output.end(),
-                );
+            if read_back != seal.bytes {
+                return Err(JobError::BuildsDiffer);
             }
+            let identity = DataFileIdentity { generation, base_hash: seal.chain };
+            self.output.file.identify(identity, self.output.end());
             if let Some(blocks) = &mut blocks {
                 blocks.push(&seal.bytes);
             }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use sha1::{Digest, Sha1};
 
+use crate::storage::crc::RunningChecksum;
 use crate::storage::{DiskError, DiskFile};
 use crate::types::Chain;
 
@@ -18,6 +19,8 @@ pub(super) struct PackOutputWriter {
     pub file: Arc<dyn DiskFile>,
     buffer_start_offset: u64,
     buf: Vec<u8>,
+    /// Covers each piece after the head, before it is copied into `buf`.
+    checksum: RunningChecksum,
     unsynced_bytes: u64,
     sync_interval_bytes: u64,
     /// While nothing is committed: the current file of the node, and its length.
@@ -32,6 +35,7 @@ impl PackOutputWriter {
             file,
             buffer_start_offset: 0,
             buf: Vec::new(),
+            checksum: RunningChecksum::new(),
             unsynced_bytes: 0,
             sync_interval_bytes: SYNC_INTERVAL_BYTES,
             idle_file: None,
@@ -60,21 +64,25 @@ impl PackOutputWriter {
         self.second_pass_hash_and_end.as_ref().map_or(self.end(), |(_, end)| *end)
     }
 
-    pub fn push(&mut self, bytes: &[u8]) -> Result<(), DiskError> {
-        self.buffer_with_space()?.extend_from_slice(bytes);
-        Ok(())
+    /// Begins the file. The checksum leaves these bytes out, since the length in them is written last.
+    pub fn push_head(&mut self, head: &[u8]) {
+        self.buf.extend_from_slice(head);
     }
 
-    /// The buffer to append to, flushed first if it is full.
-    pub fn buffer_with_space(&mut self) -> Result<&mut Vec<u8>, DiskError> {
+    pub fn push(&mut self, bytes: &[u8]) -> Result<(), DiskError> {
+        self.checksum.push(bytes);
         if self.buf.len() as u64 >= WRITE_BUFFER_BYTES.min(self.sync_interval_bytes) {
             self.flush()?;
         }
-        Ok(&mut self.buf)
+        self.buf.extend_from_slice(bytes);
+        Ok(())
     }
 
-    /// Writes out the buffer. Records were checked when read, and the checksums for reading them back come from the
-    /// written bytes. Corruption in between is found by another node's build, or by the second pass of a restore.
+    pub fn checksum(&self) -> u32 {
+        self.checksum.value()
+    }
+
+    /// Writes out the buffer.
     pub fn flush(&mut self) -> Result<(), DiskError> {
         match &mut self.second_pass_hash_and_end {
             Some((hash, _)) => hash.update(&self.buf),

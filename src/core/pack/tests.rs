@@ -370,6 +370,27 @@ fn records_larger_than_all_buffers_are_copied() {
     assert_eq!(base[3].1, record(3, &large[..40_000], &[]));
 }
 
+#[test]
+fn a_pack_notices_a_flipped_bit_in_any_byte_of_its_base() {
+    let written_base = || {
+        let disk = MemDisk::new();
+        let mut shelf = Shelf::create(&disk, "f").unwrap();
+        let p = commit(&mut shelf, &[(0, b"root", &[1]), (1, b"one", &[])]);
+        let f = commit(&mut shelf, &[(3, b"kept, but not reached", &[])]);
+        let mut job = Job::Build(BuildBaseJob::new("f".into(), Generation(2), p, f, "g".into()));
+        while !matches!(job.step(&disk).unwrap(), JobStepResult::More { permille: 900 }) {}
+        (disk, job)
+    };
+    let (disk, job) = written_base();
+    let bytes = get(&disk, "g");
+    assert!(bytes.len() > 100 && job.run(&disk).is_ok());
+    for (offset, byte) in (0..).zip(bytes) {
+        let (disk, job) = written_base();
+        disk.open("g").unwrap().write_at(offset, &[byte ^ 4]).unwrap();
+        assert!(matches!(job.run(&disk), Err(JobError::BuildsDiffer)), "at {offset}");
+    }
+}
+
 /// A job that restores the end of a file, which takes several steps in each pass.
 fn restore_of_many(disk: &MemDisk) -> Job {
     let mut shelf = Shelf::create(disk, "f").unwrap();

@@ -22,6 +22,23 @@ pub fn extend_checksum(sum: u32, bytes: &[u8]) -> u32 {
     digest.finalize() as u32
 }
 
+/// The checksum of bytes that come in many short pieces.
+pub struct RunningChecksum(Digest);
+
+impl RunningChecksum {
+    pub fn new() -> RunningChecksum {
+        RunningChecksum(Digest::new(CrcAlgorithm::Crc32Iscsi))
+    }
+
+    pub fn push(&mut self, bytes: &[u8]) {
+        self.0.update(bytes);
+    }
+
+    pub fn value(&self) -> u32 {
+        self.0.finalize() as u32
+    }
+}
+
 /// Appends the big-endian CRC32C of `bytes` to them, as the small files store it.
 pub fn with_checksum(mut bytes: Vec<u8>) -> Vec<u8> {
     bytes.extend(crc32c::crc32c(&bytes).to_be_bytes());

@@ -17,6 +17,16 @@ const FREE_BYTES: u64 = 1 << 40;
 /// Offset of the data of a base's first record, after the prefix, the length and the head of the record (see
 /// FORMAT.md).
 const FIRST_DATA: usize = 16 + 28;
+/// The polynomial of CRC32C. Adding it to any bytes does not change their checksum.
+const CRC32C_POLYNOMIAL: [u8; 5] = [0xf1, 0x76, 0xec, 0x05, 0x01];
+
+/// How a record changes while a base is built.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum BuildDefect {
+    FlippedBit,
+    /// The change keeps the checksum. It stands for all that only a second build can show, such as a bug.
+    Hidden,
+}
 /// Of 1,000 reads that do not wait for the disk, this many find that the data is not in the page cache.
 const NOT_CACHED_PERMILLE: u64 = 100;
 /// Free space that a full disk reports. Data that does not need new space still fits.
@@ -53,6 +63,7 @@ pub(super) struct DiskFaults {
     pub(super) was_short: bool,
     /// The number of bases that will still be built wrong. The next field says whether any base already was.
     spoils: u32,
+    build_defect: BuildDefect,
     has_spoilt: bool,
     /// The next read returns bytes from another place.
     wrong_place: bool,
@@ -72,6 +83,7 @@ impl DiskFaults {
             was_short: false,
             has_misread: false,
             spoils: 0,
+            build_defect: BuildDefect::FlippedBit,
             has_spoilt: false,
             wrong_place: false,
             hurt: None,
@@ -105,16 +117,20 @@ impl DiskState {
         self.troubles.armed.push((error, after));
     }
 
-    /// The next `builds` bases that this node builds get a flipped bit.
+    /// The next `builds` bases that this node builds get its defect.
     pub fn spoil_builds(&mut self, builds: u32) {
         self.troubles.spoils = builds;
+    }
+
+    pub fn set_build_defect(&mut self, defect: BuildDefect) {
+        self.troubles.build_defect = defect;
     }
 
     pub fn has_spoilt(&self) -> bool {
         self.troubles.has_spoilt
     }
 
-    /// If the next base is to be corrupted, and `data` is its beginning, returns `data` with a flipped bit in the first
+    /// If the next base is to be corrupted, and `data` is its beginning, returns `data` with the defect in the first
     /// record.
     pub(super) fn spoil(&mut self, name: &str, offset: u64, data: &[u8]) -> Option<Vec<u8>> {
         let is_base = name.starts_with("building") && offset == 0 && data.len() > FIRST_DATA + 8;
@@ -124,7 +140,14 @@ impl DiskState {
         self.troubles.spoils -= 1;
         self.troubles.has_spoilt = true;
         let mut spoilt = data.to_vec();
-        spoilt[FIRST_DATA + self.troubles.dice.index(8)] ^= 1 << self.troubles.dice.below(8);
+        let (bit, at) = (self.troubles.dice.below(8), self.troubles.dice.index(8));
+        match self.troubles.build_defect {
+            BuildDefect::FlippedBit => spoilt[FIRST_DATA + at] ^= 1 << bit,
+            BuildDefect::Hidden => {
+                let bytes = spoilt[FIRST_DATA + at / 2..].iter_mut();
+                bytes.zip(CRC32C_POLYNOMIAL).for_each(|(byte, change)| *byte ^= change);
+            }
+        }
         Some(spoilt)
     }
 

@@ -168,6 +168,7 @@ impl World {
         if let Job::Read(_) = work {
             self.hosts[node].medium.lock().reads_for_peer();
         }
+        self.show_build_defect_to_sole_voter(node);
         let step = work.step(&*disk);
         if self.fuse_burnt(node) {
             return;

@@ -7,7 +7,7 @@ use packmaster_proto::admin::{
 };
 
 use super::{Event, Host, LateMessages, World};
-use crate::disk::{DamageTarget, FreeSpace, Image, LostFile};
+use crate::disk::{BuildDefect, DamageTarget, FreeSpace, Image, LostFile};
 use crate::faults::Fault;
 use crate::ledger::DiskCondition;
 
@@ -176,13 +176,11 @@ impl World {
             }
             Fault::WrongBuild { node, builds } => {
                 // Two wrong builders might agree on a wrong base, even if the first one has long finished.
-                let alone = self.wrong_builder.is_none_or(|first| first == node);
-                // A node that begins alone has no other base to compare with (TESTING.md, "A single node").
-                if (self.options.nodes == 1 && node == 0) || !alone {
+                if self.wrong_builder.is_some_and(|first| first != node) {
                     return false;
                 }
                 self.wrong_builder = Some(node);
-                self.hosts[node].medium.lock().spoil_builds(builds);
+                self.spoil_builds(node, builds);
             }
             Fault::Forge { node, messages } => {
                 if self.hosts.len() == 1 {
@@ -494,13 +492,25 @@ impl World {
         request
     }
 
-    /// A cluster that has shrunk to one voter has no other base to compare with (TESTING.md, "A single node").
-    pub(super) fn end_wrong_builds_of_sole_voter(&mut self) {
-        if let Some(node) = self.wrong_builder
+    /// The node's next bases get one of the two defects.
+    pub(super) fn spoil_builds(&mut self, node: usize, builds: u32) {
+        let defect = if self.order.is_multiple_of(2) {
+            BuildDefect::FlippedBit
+        } else {
+            BuildDefect::Hidden
+        };
+        let mut disk_state = self.hosts[node].medium.lock();
+        disk_state.set_build_defect(defect);
+        disk_state.spoil_builds(builds);
+    }
+
+    /// The only voter has nothing but its checksum to notice a defect (PROPERTIES.md, GenerationEquivalent).
+    pub(super) fn show_build_defect_to_sole_voter(&mut self, node: usize) {
+        if self.wrong_builder == Some(node)
             && !self.options.witness
-            && self.ledger.is_alone(node)
+            && self.ledger.may_be_alone(node)
         {
-            self.hosts[node].medium.lock().spoil_builds(0);
+            self.hosts[node].medium.lock().set_build_defect(BuildDefect::FlippedBit);
         }
     }
 }

@@ -1,6 +1,8 @@
 //! The end of a run: all faults are healed, a client of every node must be able to commit, and then all nodes must
 //! become idle and equal.
 
+use std::collections::BTreeSet;
+
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{History, Pack, PackVerb};
 
@@ -170,7 +172,7 @@ impl World {
     }
 
     /// Checks that a pack of a healthy cluster completes, even if one node, perhaps the first that builds, gets wrong
-    /// bytes from its disk or memory. Two other nodes outvote it.
+    /// bytes from its disk or memory. If no majority is left without that node, only its first build is wrong.
     pub(super) fn last_pack(&mut self) {
         let all_well = self.hosts.iter().all(|host| !host.damaged && host.out.is_none());
         if !all_well || self.scenario.is_some() || !self.rng.chance(self.options.last_pack_permille)
@@ -181,9 +183,10 @@ impl World {
         let nodes = self.hosts.len();
         let any = self.rng.index(nodes);
         let spoilt = self.wrong_builder.unwrap_or(any);
-        if nodes > 1 {
-            self.hosts[spoilt].medium.lock().spoil_builds(BUILDS_SPOILT);
-        }
+        self.wrong_builder = Some(spoilt);
+        let is_needed = |voters: &BTreeSet<usize>| voters.len() < 3 && voters.contains(&spoilt);
+        let is_needed = self.ledger.possible_voters().any(is_needed);
+        self.spoil_builds(spoilt, if is_needed { 1 } else { BUILDS_SPOILT });
         let generations = |world: &World| -> Vec<u64> {
             let of = |node| world.ledger.current(node).map_or(0, |(generation, _)| generation);
             (0..nodes).map(of).collect()

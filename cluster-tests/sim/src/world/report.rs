@@ -37,7 +37,7 @@ const SAID: [(&str, &str); 50] = [
     ("pack could not be built", "pack: this node can't build"),
     ("another base than agreed noticed", "pack: this node built another base"),
     ("wrong base outvoted", "pack: two equal bases have outvoted the first"),
-    ("restore's wrong base dropped", "restore: this node has built a wrong base"),
+    ("own wrong base discarded", "this node has built a wrong base"),
     ("node's base outvoted", "pack: this node's base was outvoted"),
     ("another base noticed by a rebase", "rebase: our build differs"),
     ("pack due and waiting", "a pack is due and can't begin"),

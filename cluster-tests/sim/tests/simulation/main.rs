@@ -124,7 +124,7 @@ const SOAKED: [(u64, &str); 22] = [
     ),
     (20270110404, "the checker left no time for a slave that had missed the master's last append"),
     (20270110773, "durability `all` blocked an election beside a witness, and no advice said so"),
-    (20270111784, "the simulator let the last voter build a wrong base, which no node can notice"),
+    (20270111784, "the last voter of a shrunken cluster elected its wrong base"),
     (
         20270112885,
         "in an idle cluster, a node that had caught up during an election recovered forever",
@@ -151,6 +151,7 @@ short_and_long!(
     random_seeds_keep_all_properties,
     members_join_and_leave_under_faults,
     a_single_node_grows_under_faults,
+    a_sole_voter_dies_early_and_builds_wrong,
     proxies_keep_their_clients_under_faults,
     proxies_in_every_kind_of_run,
     local_reads_keep_their_bound_under_faults,
@@ -198,6 +199,12 @@ fn members_join_and_leave_under_faults(length: Length) {
 fn a_single_node_grows_under_faults(length: Length) {
     let options = Options { nodes: 1, spares: 3, siege_permille: 0, ..Options::default() };
     length.all_happen(&options, MEMBER_SEEDS, &["more members at the end"]);
+}
+
+fn a_sole_voter_dies_early_and_builds_wrong(length: Length) {
+    for options in [Options::with_sole_voter(), Options::with_learners()] {
+        length.all_happen(&options, 30, &["death soon after a start", "own wrong base discarded"]);
+    }
 }
 
 fn proxies_keep_their_clients_under_faults(length: Length) {

@@ -20,7 +20,7 @@ fn five_nodes_are_restored_under_faults(length: Length) {
 }
 
 fn no_restore_spreads_a_wrong_base(length: Length) {
-    let wanted = ["restore", "restore's wrong base dropped"];
+    let wanted = ["restore", "own wrong base discarded"];
     length.all_happen(&Options::with_wrong_restores(), 8, &wanted);
 }
 

@@ -64,6 +64,9 @@ pub fn story_for(mutant: Mutant) -> Option<Story> {
         M::RaftLogMadeAnew => losses::a_node_that_has_lost_its_raft_log_does_not_vote,
         M::RaftSendsEarly => losses::a_raft_entry_is_not_acknowledged_before_it_is_durable,
         M::LeadsBeforeTermStored => sole_voter::a_sole_voter_dies_before_its_term_is_stored,
+        M::BaseUnchecked => sole_voter::a_sole_voter_discards_its_wrong_base,
+        M::WrongBaseForgotten => sole_voter::the_status_tells_of_a_learners_other_base,
+        M::WrongBuilderStays => packs::a_master_that_finds_its_base_wrong_hands_over,
         M::NeededVoterLeaves => members::a_needed_voter_stays_until_the_absent_one_is_removed,
         M::CutOffNodeJudges => {
             status::a_node_that_is_cut_off_does_not_deny_the_commits_of_the_others

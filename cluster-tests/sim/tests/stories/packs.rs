@@ -1,5 +1,6 @@
 //! A client links an object again that a pack drops or has dropped.
 
+use packmaster_sim::disk::BuildDefect;
 use packmaster_sim::scenario::{MessageKind, Setup, millis, seconds};
 
 /// The client that unlinks the object and links it again, and its node.
@@ -145,7 +146,7 @@ scenario!(
         cluster.commit(6);
         cluster.wait_for_equal_files();
         let [master, slaves @ ..] = cluster.master_and_slaves::<3>();
-        cluster.spoil_next_build(master);
+        cluster.spoil_next_build(master, BuildDefect::Hidden);
         cluster.hold(MessageKind::Fetches);
         cluster.start_restore(2);
         cluster.wait_for_held_message();
@@ -172,7 +173,7 @@ scenario!(
         cluster.pack();
         let [master, slaves @ ..] = cluster.master_and_slaves::<3>();
         slaves.into_iter().for_each(|slave| cluster.remove_file(slave, "g00000001.durus"));
-        cluster.spoil_next_build(master);
+        cluster.spoil_next_build(master, BuildDefect::Hidden);
         cluster.wait_for_equal_files();
         cluster.pass(seconds(1));
         cluster.start_restore(4);
@@ -180,5 +181,24 @@ scenario!(
         cluster.wait_until("the restore ends", |cluster| !cluster.ledger().is_packing());
         cluster.commit(3);
         cluster.expect("nothing is restored", cluster.generation() == 2);
+    }
+);
+
+scenario!(
+    #[seeds(3, may_miss = 0)]
+    fn a_master_that_finds_its_base_wrong_hands_over(setup: &mut Setup) {
+        let cluster = setup.start_voters(3);
+        cluster.commit(6);
+        let master = cluster.master();
+        cluster.spoil_next_build(master, BuildDefect::FlippedBit);
+        cluster.start_pack();
+        let is_packed = cluster.happens_within(seconds(8), |cluster| cluster.generation() == 2);
+        cluster.require(is_packed, "violated PackSucceeds: two right bases are not enough");
+        cluster.wait_for_equal_files();
+        cluster.pass(seconds(2));
+        cluster.require(
+            cluster.has_problem(cluster.master(), "pack_result_differs", master),
+            "violated WrongBaseIsTold: the rebase has ended the problem",
+        );
     }
 );

@@ -1,8 +1,24 @@
 //! The only voter, which no other node corrects, and its learner.
 
-use packmaster_sim::scenario::{Setup, millis, seconds};
+use packmaster_sim::disk::BuildDefect;
+use packmaster_sim::scenario::{Scenario, Setup, millis, seconds};
 
 const VOTER: usize = 0;
+const LEARNER: usize = 1;
+
+/// The problem outlasts a restart of the node, and ends with the next pack.
+fn require_problem_until_next_pack(cluster: &mut Scenario, node: usize) {
+    let is_told = |cluster: &Scenario| cluster.has_problem(VOTER, "pack_result_differs", node);
+    cluster.require(is_told(cluster), "violated WrongBaseIsTold: the status has no problem");
+    cluster.power_off_for(node, millis(10));
+    cluster.pass(seconds(4));
+    cluster.require(is_told(cluster), "violated WrongBaseIsTold: a restart has ended the problem");
+    cluster.pack();
+    cluster.wait_for_equal_files();
+    cluster.pass(seconds(2));
+    cluster
+        .require(!is_told(cluster), "violated WrongBaseIsTold: the problem outlasts a right pack");
+}
 
 scenario!(
     /// The next process leads the same term again, and gets another command at the same index.
@@ -18,5 +34,35 @@ scenario!(
         cluster.power_off_for(VOTER, millis(10));
         cluster.pass(seconds(2));
         cluster.commit(2);
+    }
+);
+
+scenario!(
+    #[seeds(3, may_miss = 0)]
+    fn a_sole_voter_discards_its_wrong_base(setup: &mut Setup) {
+        let cluster = setup.start_voter_and_learner();
+        cluster.spoil_next_build(VOTER, BuildDefect::FlippedBit);
+        cluster.start_pack();
+        cluster.pass(seconds(3));
+        cluster.require(
+            cluster.generation() == 1,
+            "violated GenerationEquivalent: a wrong base is elected",
+        );
+        cluster.commit(2);
+        require_problem_until_next_pack(cluster, VOTER);
+    }
+);
+
+scenario!(
+    #[seeds(3, may_miss = 0)]
+    fn the_status_tells_of_a_learners_other_base(setup: &mut Setup) {
+        let cluster = setup.start_voter_and_learner();
+        for defect in [BuildDefect::Hidden, BuildDefect::FlippedBit] {
+            cluster.spoil_next_build(LEARNER, defect);
+            cluster.pack();
+            cluster.wait_for_equal_files();
+            cluster.pass(seconds(2));
+            require_problem_until_next_pack(cluster, LEARNER);
+        }
     }
 );

@@ -101,7 +101,7 @@ pub struct NodeStatus {
     /// Statistics of its rebases, and the one in progress.
     #[serde(default)]
     pub rebases: RebaseStatus,
-    /// If the node's newest base differs from that of two other nodes: which base, and what to do; otherwise `null`.
+    /// If the node's newest base differs from its source or from other nodes' base: what to do; otherwise `null`.
     #[serde(default)]
     pub odd_build: Option<String>,
     /// Implausible messages in this node's name, as other nodes report them. They were ignored.

@@ -11,6 +11,7 @@ use crate::admin::status::claims::{
     has_cut_committed_data, has_proxy_seen_loss, has_recent_local_loss, recent_lost_end,
 };
 use crate::next_step::{ctl, quoted, run};
+use crate::types::NodeId;
 
 pub(super) fn find_removed_data_files(facts: &Facts<'_>) -> Vec<Finding> {
     findings_per_member(facts, |node| {
@@ -29,7 +30,14 @@ pub(super) fn find_unrecreatable_files(facts: &Facts<'_>) -> Vec<Finding> {
 pub(super) fn find_differing_pack_results(facts: &Facts<'_>) -> Vec<Finding> {
     findings_per_member(facts, |node| {
         node.odd_build.as_ref()?;
-        Some("has built a different file than the other nodes in its last pack".to_owned())
+        let discarded =
+            facts.view.beat(NodeId(node.id)).and_then(|beat| beat.report().discarded_base);
+        let text = if discarded.is_some_and(|base| !base.matches_source) {
+            "has built a wrong file in its last pack, and has discarded it"
+        } else {
+            "has built a different file than the other nodes in its last pack"
+        };
+        Some(text.to_owned())
     })
 }
 

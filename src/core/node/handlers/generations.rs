@@ -1,6 +1,7 @@
 //! Packs, and the ways in which a node that is behind reaches the current generation. Each way has its own module.
 
 pub mod base_fetch;
+mod discarded_base;
 pub mod fetch_server;
 mod full_disk;
 pub mod full_start;
@@ -25,6 +26,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::control::Requester;
 use crate::node::handlers::generations::base_fetch::BaseFetch;
+use crate::node::handlers::generations::discarded_base::DiscardedBases;
 use crate::node::handlers::generations::fetch_server::BaseFetchServer;
 use crate::node::handlers::generations::old_files::OldFiles;
 use crate::node::handlers::generations::outdated_file::RoomWait;
@@ -38,6 +40,7 @@ use crate::pack::JobOutcome;
 use crate::replica::seal_of;
 use crate::replication::wire;
 use crate::storage::task::{FIRST, generation_of};
+use crate::storage::{Disk, DiskError};
 use crate::types::{Chain, Generation, Now};
 
 const BUILDING_FILE_PREFIX: &str = "building";
@@ -152,9 +155,14 @@ pub struct GenerationHandler {
     unwritten_base_count: u32,
     /// A generation, and how many bytes of unreachable objects a mark has found in its file.
     generation_and_dead_bytes: (Generation, u64),
+    discarded_bases: DiscardedBases,
 }
 
 impl GenerationHandler {
+    pub fn new(disk: &dyn Disk) -> Result<GenerationHandler, DiskError> {
+        Ok(GenerationHandler { discarded_bases: DiscardedBases::read(disk)?, ..Default::default() })
+    }
+
     /// Whether this node is moving to another generation, or fetching transactions that are missing from its file.
     pub fn is_rebasing_or_fetching(&self) -> bool {
         self.rebase.is_some() || self.tail_fetch.is_some()
@@ -270,6 +278,7 @@ impl GenerationHandler {
     pub fn fill_node_report(&self, report: &mut NodeReport, cx: &Context) {
         report.rebase = self.last_rebase_summary.clone().unwrap_or_default();
         report.rebases = Some(self.rebase_stats.report(cx.now));
+        report.discarded_base = self.discarded_bases.newest();
         self.old_files.fill_node_report(report);
     }
 }

@@ -24,6 +24,13 @@ impl Scenario {
         });
     }
 
+    /// Whether the status of the node `asked` has this problem about the node `subject`.
+    pub fn has_problem(&self, asked: usize, code: &str, subject: usize) -> bool {
+        let mut problems =
+            self.world.read_status(asked).into_iter().flat_map(|report| report.status.problems);
+        problems.any(|problem| problem.code == code && problem.subject == Some(name_of(subject)))
+    }
+
     pub fn promote(&mut self, node: usize) {
         // The present master knows the epoch, so its request is not refused.
         let promote = Promote { node: name_of(node), ..Promote::default() };

@@ -5,7 +5,7 @@ use std::time::Duration;
 use packmaster_core::storage::task::DiskTask;
 
 use super::{INDEFINITELY, Scenario, as_us};
-use crate::disk::{FreeSpace, Image, LostFile};
+use crate::disk::{BuildDefect, FreeSpace, Image, LostFile};
 use crate::faults::Fault;
 use crate::ledger::DiskCondition;
 use crate::parse;
@@ -163,8 +163,10 @@ impl Scenario {
     }
 
     /// The next base that the node builds gets wrong bytes.
-    pub fn spoil_next_build(&mut self, node: usize) {
-        self.world.hosts[node].medium.lock().spoil_builds(1);
+    pub fn spoil_next_build(&mut self, node: usize, defect: BuildDefect) {
+        let mut disk_state = self.world.hosts[node].medium.lock();
+        disk_state.set_build_defect(defect);
+        disk_state.spoil_builds(1);
     }
 
     /// Another program takes all free space of a disk that has a size.

@@ -72,6 +72,8 @@ pub enum BaseStepOutcome {
     },
     /// The build has read a damaged block of this node's file. It can begin again after the repair.
     Damaged(JobError),
+    /// The base differed from its source, and the job has removed it.
+    Wrong,
     /// `lister`: if the base was fetched, the node that has sent the list of its blocks.
     Failed {
         why: BaseDefect,
@@ -140,6 +142,7 @@ impl NewBaseStage {
                     built,
                 })
             }
+            (NewBaseStage::Building { .. }, Err(JobError::BuildsDiffer)) => BaseStepOutcome::Wrong,
             (NewBaseStage::Building { .. }, Err(error)) if done.has_hit_damaged_block => {
                 BaseStepOutcome::Damaged(error)
             }

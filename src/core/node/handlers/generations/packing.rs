@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use crate::control::{BuiltBase, Pack, PackMarkResult};
 use crate::delays::{PROPOSE_AGAIN_MS, RetryTimer};
 use crate::node::handlers::generations::GenerationHandler;
-use crate::node::handlers::generations::new_base::{BaseDefect, BaseStepOutcome, NewBaseStage};
+use crate::node::handlers::generations::new_base::{BaseStepOutcome, NewBaseStage};
 use crate::node::handlers::generations::release::SpaceNeed;
 use crate::node::state::{
     Context, Event, HandlerResult, MastershipInfo, NextGenerationFile, consensus, jobs, local_file,
@@ -85,6 +85,8 @@ pub struct PackRun {
     mark_state: MarkState,
     build_state: BuildState,
     own_base: Option<BuiltBase>,
+    /// The build has failed because the base differed from its source.
+    is_base_wrong: bool,
     may_build: bool,
     /// The pack whose seal has shown how much of the file is garbage.
     garbage_recorded_pack: Option<PackId>,
@@ -199,6 +201,17 @@ impl GenerationHandler {
                 self.pack.start_phase(cx.now);
                 BuildState::Following { proposed: RetryTimer::default() }
             }
+            BaseStepOutcome::Wrong => {
+                self.discarded_bases.on_differs_from_source(cx.file.generation().next(), cx);
+                let why = JobError::BuildsDiffer.to_string();
+                if is_restore {
+                    self.pack.why_cannot_build_restore = Some(why);
+                    BuildState::Waiting
+                } else {
+                    self.pack.is_base_wrong = true;
+                    BuildState::Failed(why)
+                }
+            }
             BaseStepOutcome::Damaged(error) if is_restore => {
                 self.pack.why_cannot_build_restore = Some(error.to_string());
                 BuildState::Waiting
@@ -206,12 +219,7 @@ impl GenerationHandler {
             BaseStepOutcome::Failed { why, .. }
                 if is_restore && was_building && why.output_file_error().is_none() =>
             {
-                if matches!(why, BaseDefect::Job(JobError::BuildsDiffer)) {
-                    slog::crit!(cx.log, "restore: this node has built a wrong base, and drops it. Check its memory \
-                        and its disk"; "why" => %why);
-                } else {
-                    slog::warn!(cx.log, "restore: this node can't build the base"; "why" => why.text_for_operator());
-                }
+                slog::warn!(cx.log, "restore: this node can't build the base"; "why" => why.text_for_operator());
                 self.pack.why_cannot_build_restore = Some(why.text_for_operator());
                 BuildState::Waiting
             }
@@ -492,6 +500,7 @@ impl GenerationHandler {
         self.pack.own_base = Some(mine);
         if pack.built_bases.get(&cx.setup.id) == Some(&mine) {
             if pack.agreed_base() == Some(mine) {
+                self.discarded_bases.clear(cx);
                 let base = NewBaseStage::rename_agreed_base(file, built, pack.generation, cx);
                 self.pack.build_state = BuildState::making(base);
                 return;

@@ -325,8 +325,10 @@ impl GenerationHandler {
                     slog::crit!(cx.log, "rebase: our build differs from the agreed base, because of a faulty disk or a \
                         bug; the agreed base is fetched"; "ours" => %built.base_hash, "agreed" => %record.base_hash);
                     local_file::remove_files(vec![file], cx);
+                    self.discarded_bases.on_differs_from_elected(record.number, cx);
                     return self.start_base_fetch(record, cx);
                 }
+                self.discarded_bases.on_right_rebase(record.number, cx);
                 let base_stage = NewBaseStage::rename_agreed_base(file, built, record.number, cx);
                 self.rebase = Some(RebaseStage::Making { base_stage, record });
             }
@@ -338,6 +340,10 @@ impl GenerationHandler {
             }
             BaseStepOutcome::Open { shelf, removed_oids } => {
                 self.rechain_tail_onto_base(*shelf, record, removed_oids, cx)
+            }
+            BaseStepOutcome::Wrong => {
+                self.discarded_bases.on_differs_from_source(record.number, cx);
+                self.start_base_fetch(record, cx);
             }
             BaseStepOutcome::Damaged(error) => self.on_own_file_unreadable(error.to_string(), cx),
             BaseStepOutcome::Failed { why, lister } => {

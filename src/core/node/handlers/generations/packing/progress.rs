@@ -65,6 +65,7 @@ impl GenerationHandler {
             phase,
             permille,
             base_hash: base_hash.map(wire::put_chain).unwrap_or_default(),
+            is_base_wrong: self.pack.is_base_wrong,
             done_bytes: done,
             total_bytes: total,
             bytes_per_s: bytes_per_s as u64,
