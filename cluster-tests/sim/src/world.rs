@@ -185,6 +185,8 @@ pub struct World {
     /// The last request for a status, and the members that it has shown.
     status_asked: Option<u64>,
     members: Option<BTreeSet<String>>,
+    /// When a change of the members was last proposed.
+    members_proposed_at: u64,
     /// The replies since a load balancer's query, while it waits for them.
     balancer: Option<Vec<packmaster_proto::admin::AdminReply>>,
     /// The client whose slowest commit is measured in `slowest_us`.
@@ -279,6 +281,7 @@ impl World {
             ),
             status_asked: None,
             members: None,
+            members_proposed_at: 0,
             book: ClientLog::default(),
             schedule,
             loss_permille: 0,

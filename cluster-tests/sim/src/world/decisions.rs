@@ -102,6 +102,15 @@ impl World {
                     self.proxies.forgotten.insert(forgotten.proxy);
                     "proxy forgotten"
                 }
+                Some(
+                    Command::MemberAdded(_)
+                    | Command::MemberLeaves(_)
+                    | Command::MemberSet(_)
+                    | Command::MemberStep(_),
+                ) => {
+                    self.members_proposed_at = self.now;
+                    continue;
+                }
                 Some(Command::HookRan(_)) => "hook recorded",
                 Some(Command::Setting(_)) => "setting changed",
                 Some(Command::PackSeal(_)) => "pack sealed",

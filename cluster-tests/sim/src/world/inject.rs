@@ -486,8 +486,8 @@ impl World {
         self.restorer.is_limited |=
             matches!(&verb, Verb::ConfigSet(set) if set.name == "keep.bytes");
         let (request, asked_by) = self.askers.ask(&verb);
+        self.note_request(request, by, &verb);
         let message = AdminRequest { id: request, asked_by, verb: Some(verb) };
-        self.note_request(request, by);
         self.put(by, Input::Admin { request, message });
         request
     }

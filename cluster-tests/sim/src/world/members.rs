@@ -20,6 +20,8 @@ use super::{Event, World};
 /// Time within which the members must settle when no more are added or removed, in microseconds. A node that has lost
 /// its data counts again within a minute.
 const SETTLE_WITHIN_US: u64 = 120_000_000;
+/// Time within which every node of a healthy cluster has applied a command.
+const APPLIED_WITHIN_US: u64 = 1_000_000;
 
 impl World {
     /// The hosts that `node` lists in its configuration: the initial members, and itself.
@@ -207,7 +209,11 @@ impl World {
         // The role of a master does not show that it is leaving.
         let mut problems = status["problems"].as_array().into_iter().flatten();
         let is_anyone_leaving = problems.any(|problem| problem["code"] == "removal_waiting");
-        if status["verdict"] == "healthy" && nodes.iter().all(has_settled) && !is_anyone_leaving {
+        // No status shows a change that is still on its way.
+        let may_change = is_anyone_leaving
+            || self.is_member_request_open()
+            || self.now < self.members_proposed_at + APPLIED_WITHIN_US;
+        if status["verdict"] == "healthy" && nodes.iter().all(has_settled) && !may_change {
             self.members = Some(
                 nodes
                     .iter()

@@ -18,14 +18,31 @@ pub(super) struct OpenRequest {
     node: usize,
     life: u64,
     asked_us: u64,
+    changes_members: bool,
 }
 
 impl World {
-    pub(super) fn note_request(&mut self, request: u64, node: usize) {
+    pub(super) fn note_request(&mut self, request: u64, node: usize, verb: &Verb) {
         if self.hosts[node].process.is_some() {
-            let open = OpenRequest { node, life: self.hosts[node].life, asked_us: self.now };
+            let changes_members =
+                matches!(verb, Verb::AddMember(_) | Verb::RemoveMember(_) | Verb::SetMember(_));
+            let open = OpenRequest {
+                node,
+                life: self.hosts[node].life,
+                asked_us: self.now,
+                changes_members,
+            };
             self.open_requests.insert(request, open);
         }
+    }
+
+    /// Whether a running process may still pass on a request that changes the members.
+    pub(super) fn is_member_request_open(&self) -> bool {
+        self.open_requests.values().any(|open| {
+            open.changes_members
+                && self.hosts[open.node].life == open.life
+                && self.now < open.asked_us.max(self.repaired_at) + ANSWERED_WITHIN_US
+        })
     }
 
     /// Checks that the now healthy cluster answers all open requests, including those made during the faults.
