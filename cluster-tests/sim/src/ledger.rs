@@ -171,6 +171,8 @@ pub struct Ledger {
     placed: BTreeMap<(u64, u64), Hash>,
     /// Transactions in the file of a restore whose objects no disk has had yet.
     only_emptied: BTreeSet<Hash>,
+    /// The generation and the tip of the most advanced file that was ever current on a disk.
+    newest_file_ever: Option<(u64, Hash)>,
     pub sometimes: BTreeMap<&'static str, u64>,
 }
 
@@ -386,6 +388,8 @@ impl Ledger {
             self.starts.entry(self.txs[&start].epoch).or_insert(start);
         }
         self.keeps_committed(node);
+        self.newest_file_ever =
+            self.newest_of(self.current(node).into_iter().chain(self.newest_file_ever));
     }
 
     /// Checks that an epoch begins on a history which has everything that was committed before.
@@ -618,10 +622,18 @@ impl Ledger {
 
     /// Of the current files of these nodes, the tip that an election would choose.
     pub fn newest_tip(&self, nodes: impl Iterator<Item = usize>) -> Option<Hash> {
-        let order = |(generation, tip): &(u64, Hash)| {
+        self.newest_of(nodes.filter_map(|node| self.current(node))).map(|(_, tip)| tip)
+    }
+
+    /// The same if no disk had ever lost anything.
+    pub fn newest_tip_ever(&self) -> Option<Hash> {
+        self.newest_file_ever.map(|(_, tip)| tip)
+    }
+
+    fn newest_of(&self, files: impl Iterator<Item = (u64, Hash)>) -> Option<(u64, Hash)> {
+        files.max_by_key(|(generation, tip)| {
             (self.txs[tip].epoch, self.txs[tip].seq, *generation, *tip)
-        };
-        nodes.filter_map(|node| self.current(node)).max_by_key(order).map(|(_, tip)| tip)
+        })
     }
 
     /// The history that ends in `chain`, oldest first and without seals, and the seals on the way, newest first.

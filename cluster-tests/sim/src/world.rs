@@ -4,7 +4,7 @@
 //! the real run loop does. Disk tasks go through the production `perform`, and Raft records through the production
 //! `RaftLog`, each after some time. This file has the queue, `events` what can be in it, and `host` the state of a
 //! machine. The other submodules handle the events: `process`, `disks`, `network`, `clients`, `copies` (backups),
-//! `inject` (faults), `siege` (low bandwidth), `machines` (speeds) and `liveness` (the end of a run).
+//! `inject` (faults), `siege` (low bandwidth), `machines` (speeds) and `end` (the last checks).
 
 mod away;
 mod claims;
@@ -15,6 +15,7 @@ mod crowded;
 mod cuts;
 mod decisions;
 mod disks;
+mod end;
 mod events;
 mod filling;
 mod first_files;
@@ -74,8 +75,7 @@ use super::ledger::Ledger;
 use super::physics::SCALE;
 use super::rng::Rng;
 use super::trace::Trace;
-use super::{Counts, Options, oids};
-use crate::judge as history;
+use super::{Counts, Options};
 
 /// No run should have this many events.
 const EVENTS_MAX: u64 = 3_000_000;
@@ -418,76 +418,14 @@ impl World {
         }
         let faults_until = faults_until.max(self.now + faults_until / 2);
         if self.until(faults_until, |world| world.unprovable) && !self.says_it_heals() {
-            return self.check_recovers_as_said();
+            self.check_recovers_as_said();
+            return self.end_before_decision();
         }
         if self.options.operator.is_some_and(|trouble| !self.call_operator(trouble)) {
-            return;
+            return self.end_before_decision();
         }
         self.ask_as_balancer();
         self.come_to_rest();
-    }
-
-    /// Ends the run: all faults are healed, the cluster must settle, and the history is checked.
-    fn come_to_rest(&mut self) {
-        self.mend();
-        self.end_maintenance();
-        self.check_restored();
-        self.settle_members();
-        if self.options.faults && self.rng.chance(self.options.siege_permille) {
-            self.siege();
-            self.mend();
-        }
-        self.check_liveness();
-        self.check_answered();
-        self.check_recovers_as_said();
-        self.rot_everywhere();
-        self.last_late_beats();
-        // A dangling reference must be refused, although stock Durus would store it. And the client of a commit that
-        // has waited cannot be told of the changes meanwhile.
-        let excuses = [crate::trace::REFUSED_FOR_PACK, crate::trace::REFUSED_AFTER_WAIT];
-        let needless =
-            self.book.refused.saturating_sub(excuses.map(|it| self.trace.said(it)).iter().sum());
-        assert!(
-            !self.options.is_exact || needless == 0,
-            "violated OnlyNodeIsExact: {needless} commits were refused"
-        );
-        self.last_starving();
-        self.last_slow_job();
-        self.last_filling();
-        self.last_crowding();
-        self.last_hindrance();
-        self.last_large();
-        self.last_pack();
-        self.check_told();
-        self.last_stalls();
-        self.last_restart();
-        self.last_archiver();
-        self.last_copies();
-        // The enumeration repeats each story with thousands of crashes. The story's run without one is checked.
-        if self.scenario.as_ref().is_none_or(|hooks| !hooks.has_crash_point()) {
-            self.check_comes_to_rest();
-        }
-        (0..self.hosts.len()).for_each(|node| self.check_replay(node));
-        // An election or a pack may be in progress, so the files need not be equal any more.
-        let nodes = (0..self.hosts.len()).filter(|node| self.takes_part(*node));
-        let tip = self.ledger.newest_tip(nodes).expect("a node with a file takes part");
-        let judged = history::judge(&self.ledger, &self.book, tip);
-        self.judge_copies(tip);
-        oids::judge(&self.ledger, &self.book, tip);
-        let packs = judged.generations as u64 - 1;
-        World::add(&mut self.sometimes, "generation switch", packs);
-        let restores = self
-            .ledger
-            .history(tip)
-            .1
-            .iter()
-            .filter(|seal| self.ledger.txs[*seal].restores().is_some())
-            .count();
-        World::add(&mut self.sometimes, "restore", restores as u64);
-        World::add(&mut self.sometimes, "in-doubt commit found", judged.unknown_found);
-        World::add(&mut self.sometimes, "in-doubt commit absent", judged.unknown_absent);
-        World::add(&mut self.sometimes, "acknowledged locally and lost", judged.lost);
-        self.trace.line(format_args!("judged: {judged:?}"));
     }
 
     /// Handles events until the time `end_us` or until `done`. Returns whether it was done.

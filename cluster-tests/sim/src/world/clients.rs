@@ -216,6 +216,7 @@ impl World {
                     self.count("commit waited for all");
                 }
             }
+            self.message_meter.slow_commits += u64::from(self.now - sent_at > WAITED_US);
             if alone {
                 self.count("acknowledged by the master alone");
             } else {

@@ -37,7 +37,7 @@ impl World {
             self.hosts[from].remembers = promises.collect();
             self.check_no_false_stall(from, beat);
         }
-        self.message_meter.on_send(&message);
+        self.message_meter.on_send(from, to, &message);
         if let Some(watch) = &mut self.idle_watch {
             watch.on_send((from, to), &message, self.now);
         }

@@ -9,72 +9,89 @@
 //!
 //! None of it needs an election or a Raft command.
 
+use std::collections::BTreeMap;
+
 use packmaster_proto::control::PeerMessage;
 use packmaster_proto::control::peer_message::Kind;
 use prost::Message;
 
 use super::World;
 
-/// The cluster must stay within the bounds for this long: longer than the first pause of any retry in a simulation.
-const REST_SECONDS: u64 = 3;
+/// The bounds apply to each window of this length: longer than the first pause of any retry in a simulation.
+const WINDOW_SECONDS: u64 = 3;
+/// One run of `LONG_REST_EVERY` must rest for so many windows in a row, to show work that comes back after a pause.
+const LONG_REST_WINDOWS: u64 = 10;
+const LONG_REST_EVERY: u64 = 8;
 /// Time for pending work. A pack may wait 10 s for a slow node.
 const PENDING_WORK_US: u64 = 90_000_000;
-/// The bounds for each second.
-const READ_BYTES_PER_NODE_MAX: u64 = 20 << 10;
-const HEARTBEAT_BYTES_PER_LINK_MAX: u64 = 32 << 10;
-const OTHER_BYTES_PER_LINK_MAX: u64 = 2 << 10;
 
-/// What all nodes together have done.
+/// Work that has a bound.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Counter {
+    Elections,
+    Proposals,
+    ReadBytes { node: usize },
+    HeartbeatBytes { from: usize, to: usize },
+    OtherSentBytes { from: usize, to: usize },
+}
+
+impl Counter {
+    fn per_second_max(self) -> u64 {
+        match self {
+            Counter::Elections | Counter::Proposals => 0,
+            Counter::ReadBytes { .. } => 20 << 10,
+            Counter::HeartbeatBytes { .. } => 32 << 10,
+            Counter::OtherSentBytes { .. } => 2 << 10,
+        }
+    }
+}
+
+/// What all nodes together have done, for stories.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Work {
     pub read_bytes: u64,
-    pub heartbeat_bytes: u64,
-    pub other_sent_bytes: u64,
     pub elections: usize,
     pub proposals: usize,
-    /// How often a master has begun to hold commits for a mark or a pack.
+    /// How often a master has said that it begins to hold commits for a mark or a pack.
     pub waits_for_space: u64,
+    /// The commits whose clients have waited long for their acknowledgement, whatever the master says.
+    pub slow_commits: u64,
 }
 
 impl Work {
     pub fn since(self, before: Work) -> Work {
         Work {
             read_bytes: self.read_bytes - before.read_bytes,
-            heartbeat_bytes: self.heartbeat_bytes - before.heartbeat_bytes,
-            other_sent_bytes: self.other_sent_bytes - before.other_sent_bytes,
             elections: self.elections - before.elections,
             proposals: self.proposals - before.proposals,
             waits_for_space: self.waits_for_space - before.waits_for_space,
+            slow_commits: self.slow_commits - before.slow_commits,
         }
-    }
-
-    fn is_only_periodic(&self, nodes: u64) -> bool {
-        let link_seconds = nodes * (nodes - 1) * REST_SECONDS;
-        self.elections == 0
-            && self.proposals == 0
-            && self.read_bytes <= READ_BYTES_PER_NODE_MAX * nodes * REST_SECONDS
-            && self.heartbeat_bytes <= HEARTBEAT_BYTES_PER_LINK_MAX * link_seconds
-            && self.other_sent_bytes <= OTHER_BYTES_PER_LINK_MAX * link_seconds
     }
 }
 
 /// Counts the part of the work that shows in messages.
 #[derive(Default)]
 pub(super) struct MessageMeter {
-    counted: Work,
+    sent_bytes: BTreeMap<Counter, u64>,
+    waits_for_space: u64,
     are_commits_held: bool,
+    pub(super) slow_commits: u64,
 }
 
 impl MessageMeter {
-    pub(super) fn on_send(&mut self, message: &PeerMessage) {
-        let bytes = message.encoded_len() as u64;
-        let Some(Kind::Beat(beat)) = &message.kind else {
-            return self.counted.other_sent_bytes += bytes;
+    pub(super) fn on_send(&mut self, from: usize, to: usize, message: &PeerMessage) {
+        let counter = match message.kind {
+            Some(Kind::Pulse(_)) => return,
+            Some(Kind::Beat(_)) => Counter::HeartbeatBytes { from, to },
+            _ => Counter::OtherSentBytes { from, to },
         };
-        self.counted.heartbeat_bytes += bytes;
-        if beat.open {
+        *self.sent_bytes.entry(counter).or_default() += message.encoded_len() as u64;
+        if let Some(Kind::Beat(beat)) = &message.kind
+            && beat.open
+        {
             let holds_commits = beat.pack_space.is_some_and(|space| space.holds_commits);
-            self.counted.waits_for_space += u64::from(holds_commits && !self.are_commits_held);
+            self.waits_for_space += u64::from(holds_commits && !self.are_commits_held);
             self.are_commits_held = holds_commits;
         }
     }
@@ -86,29 +103,43 @@ impl World {
             read_bytes: self.hosts.iter().map(|host| host.medium.lock().read_bytes).sum(),
             elections: self.fences.len(),
             proposals: self.commands.len(),
-            ..self.message_meter.counted
+            waits_for_space: self.message_meter.waits_for_space,
+            slow_commits: self.message_meter.slow_commits,
         }
     }
 
     pub(super) fn check_comes_to_rest(&mut self) {
         self.clients.iter_mut().for_each(|client| client.quiet = true);
         let deadline = self.now + PENDING_WORK_US + self.backlog_us();
-        let nodes = self.hosts.len() as u64;
-        let mut before = self.work();
-        let mut rests_since = self.now;
-        while self.now < rests_since + REST_SECONDS * 1_000_000 {
-            self.until(self.now + 250_000, |_| false);
-            let work = self.work().since(before);
-            if !work.is_only_periodic(nodes) {
-                let ms = (self.now - rests_since) / 1000;
-                assert!(
-                    self.now < deadline,
-                    "violated ComesToRest: long after the last client, {ms} ms take {work:?};{}",
-                    self.ledger.describe()
-                );
-                before = self.work();
-                rests_since = self.now;
-            }
+        let windows = if self.rng.below(LONG_REST_EVERY) == 0 { LONG_REST_WINDOWS } else { 1 };
+        while let Some((counter, count)) = (0..windows).find_map(|_| self.excess_in_next_window()) {
+            assert!(
+                self.now < deadline,
+                "violated ComesToRest: long after the last client, {counter:?} (nodes counted from 0) reaches {count} \
+                 within {WINDOW_SECONDS} s;{}",
+                self.ledger.describe()
+            );
         }
+    }
+
+    /// Runs until the end of a window, or until a counter exceeds its bound.
+    fn excess_in_next_window(&mut self) -> Option<(Counter, u64)> {
+        let before = self.counters();
+        (0..4 * WINDOW_SECONDS).find_map(|_| {
+            self.until(self.now + 250_000, |_| false);
+            let since = |(counter, count)| (counter, count - before.get(&counter).unwrap_or(&0));
+            let mut counts = self.counters().into_iter().map(since);
+            counts.find(|(counter, count)| *count > counter.per_second_max() * WINDOW_SECONDS)
+        })
+    }
+
+    fn counters(&self) -> BTreeMap<Counter, u64> {
+        let mut counters = self.message_meter.sent_bytes.clone();
+        counters.insert(Counter::Elections, self.fences.len() as u64);
+        counters.insert(Counter::Proposals, self.commands.len() as u64);
+        for (node, host) in self.hosts.iter().enumerate() {
+            counters.insert(Counter::ReadBytes { node }, host.medium.lock().read_bytes);
+        }
+        counters
     }
 }

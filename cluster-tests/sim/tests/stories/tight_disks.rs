@@ -36,6 +36,10 @@ scenario!(
             cluster.starve_jobs(true);
             cluster.import_mib(15);
             NODES.into_iter().for_each(|node| cluster.kill_for(node, millis(100)));
+            // The wait for the election is not needless.
+            cluster.wait_until("a master serves", |cluster| {
+                cluster.ledger().says(cluster.master()).is_master
+            });
             commit_each_second(cluster, 2);
             cluster.starve_jobs(false);
             cluster.pass(seconds(15));
@@ -43,7 +47,8 @@ scenario!(
             cluster.import_mib(8);
             cluster.starve_jobs(false);
         });
-        cluster.require(work.waits_for_space == 0, &format!("violated NoNeedlessWait: {work:?}"));
+        let has_waited = work.waits_for_space > 0 || work.slow_commits > 0;
+        cluster.require(!has_waited, &format!("violated NoNeedlessWait: {work:?}"));
     }
 );
 
