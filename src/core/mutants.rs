@@ -459,6 +459,11 @@ mutants! {
     AbsentMemberStays: "the advice for a member that stays away includes its removal", "packmaster 0.6.0";
     ExcludedNodeAdvises: "a node that takes no part names a node to ask", "packmaster 0.6.0";
     ReplaceNeverForced: "the advice for a new disk works although another voter is missing", "packmaster 0.6.0";
+    SurvivalDenied: "the status counts every failure that the cluster survives", "design";
+    SuccessorDenied: "the status says that there is no successor only if there is none", "design";
+    RepairTakenForLoss: "the status reports a loss only if commits are lost", "design";
+    FullDisksTakeCommits: "the status knows that full disks take no commits", "design";
+    AllTakesCommitsWithMost: "the status knows that durability `all` needs every voter", "design";
     // A proxy and a rollback.
     FormerVotersFollowed: "a proxy follows no node with older voters than it has served", "packmaster 0.6.0";
     KnownVotersForgotten: "a proxy's next process knows which voters it has served", "packmaster 0.6.0";

@@ -52,6 +52,7 @@ mod file;
 mod fresh;
 mod given_up;
 mod in_step;
+mod members;
 mod messages;
 mod raft;
 mod resent;
@@ -137,6 +138,7 @@ struct DiskView {
 pub struct Ledger {
     disks: Vec<DiskView>,
     voters: voters::Voters,
+    members: members::Members,
     /// The Raft voters are not the same throughout the run.
     members_change: bool,
     started: Vec<started::ProcessFacts>,
@@ -192,11 +194,12 @@ impl Ledger {
         Ledger { disks, started, voters, members_change, ..Ledger::default() }
     }
 
-    /// A new ledger for snapshots of the disks. It keeps only the voters, the disks' conditions, and what damaged
+    /// A new ledger for snapshots of the disks. It keeps only the members, the disks' conditions, and what damaged
     /// files had and where they ended.
     pub fn of_snapshots(&self) -> Ledger {
         let mut ledger = Ledger::new(self.disks.len(), 0, self.members_change);
         ledger.voters = self.voters.clone();
+        ledger.members = self.members.clone();
         for (view, now) in ledger.disks.iter_mut().zip(&self.disks) {
             (view.fate, view.ended) = (now.fate, now.ended);
             (view.had, view.had_below) = (now.had.clone(), now.had_below);
@@ -511,6 +514,16 @@ impl Ledger {
         self.tags[tag].iter().any(|(at, data)| *at == seq && self.still_has(node, seq, data))
     }
 
+    /// Whether a later epoch has written another transaction in the place of one of these epochs.
+    pub fn has_overwritten(&self, epochs: &BTreeSet<u64>) -> bool {
+        let places = || self.placed.keys();
+        places().zip(places().skip(1)).any(|((epoch, seq), (next_epoch, _))| {
+            epoch != next_epoch
+                && epochs.contains(epoch)
+                && self.placed.range((*next_epoch, 0)..).any(|((_, later), _)| later <= seq)
+        })
+    }
+
     /// The epoch that the disk has promised.
     pub fn promise(&self, node: usize) -> u64 {
         self.disks[node].promise
@@ -611,6 +624,13 @@ impl Ledger {
     /// The master of the newest epoch, as its appends show. Nodes are numbered from 0.
     pub fn master(&self) -> Option<usize> {
         self.masters.last_key_value().map(|(_, (node, _))| *node as usize - 1)
+    }
+
+    /// Whether the node is the newest master, or has acknowledged an append of it.
+    pub fn has_acknowledged_to_master(&self, node: usize) -> bool {
+        self.masters.last_key_value().is_some_and(|(epoch, (master, _))| {
+            *master == node as u64 + 1 || self.disks[node].acknowledged.0 == *epoch
+        })
     }
 
     /// The generation and the tip's chain of the durable current file.

@@ -54,6 +54,7 @@ mod slow_jobs;
 mod sound;
 mod stalls;
 mod starving;
+mod truth;
 mod words;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -278,7 +279,8 @@ impl World {
                 nodes,
                 options.data_nodes(),
                 options.spares > 0 || options.rescue || options.operator.is_some(),
-            ),
+            )
+            .with_founders(options.nodes, options.data_nodes()),
             status_asked: None,
             members: None,
             members_proposed_at: 0,

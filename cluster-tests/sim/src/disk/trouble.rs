@@ -196,7 +196,7 @@ impl DiskState {
         self.names_cached || self.inodes.values().any(|inode| inode.cached)
     }
 
-    pub(super) fn free_bytes(&self) -> u64 {
+    pub fn free_bytes(&self) -> u64 {
         match self.troubles.room {
             FreeSpace::Enough => self.reported_capacity_left().unwrap_or(FREE_BYTES),
             FreeSpace::Little | FreeSpace::None => FREE_BYTES_FULL,

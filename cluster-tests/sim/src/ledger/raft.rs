@@ -50,6 +50,11 @@ impl Ledger {
         self.raft.committed.keys().next_back().copied().unwrap_or(0)
     }
 
+    /// The greatest index that is known to be committed on this disk.
+    pub fn raft_committed_on(&self, node: usize) -> u64 {
+        self.raft.logs.get(&node).map_or(0, |log| log.compared)
+    }
+
     /// Whether the node's disk was replaced, and the node has not been admitted yet.
     pub fn has_new_disk(&self, node: usize) -> bool {
         self.disks[node].fate == DiskCondition::Replaced && self.has_forgotten_votes(node)
@@ -71,6 +76,7 @@ impl Ledger {
 
     /// To be called when a node begins to write a record: a crash may leave it complete.
     pub fn on_raft_write(&mut self, node: usize, record: &RaftRecord) {
+        self.follow_members(record);
         let index = record.snapshot.as_ref().map_or(0, |snapshot| snapshot.index);
         if self.raft.lost.get(&node).is_some_and(|committed| index > *committed) {
             self.raft.lost.remove(&node);

@@ -29,7 +29,7 @@ pub(super) fn most(voters: &Set, like_that: impl Fn(usize) -> bool) -> bool {
     2 * voters.iter().filter(|node| like_that(**node)).count() > voters.len()
 }
 
-fn nodes(ids: &[u64]) -> Set {
+pub(super) fn nodes(ids: &[u64]) -> Set {
     ids.iter().map(|id| *id as usize - 1).collect()
 }
 
@@ -93,6 +93,8 @@ impl Ledger {
     pub fn on_rescue(&mut self, node: usize, epoch: u64) {
         self.voters.proposed.insert(epoch, vec![[node].into()]);
         self.voters.committed.insert(epoch);
+        self.members.raft_voters = [node].into();
+        self.members.raft_index = self.raft_committed() + 1;
         self.raft_log_lost(node);
     }
 

@@ -58,7 +58,13 @@ pub fn options_for(mutant: Mutant) -> Options {
         M::SilentVoterHoldsAll => crowded(Crowding::LostVoter),
         M::OrphansGivenUp => crowded(Crowding::Orphans),
         M::OldFileReleasedEarly => crowded(Crowding::History),
-        M::RefusedBeforeLookup | M::FullSlaveTakes => Options::with_full_disks(),
+        M::RefusedBeforeLookup | M::FullSlaveTakes | M::FullDisksTakeCommits => {
+            Options::with_full_disks()
+        }
+        M::SurvivalDenied | M::SuccessorDenied => {
+            Options { faults: false, faults_ms: 4000, ..usual }
+        }
+        M::RepairTakenForLoss => Options { live_rot_permille: 300, ..usual },
         M::OwnClockBelieved => Options::with_wrong_clock(),
         M::StatelessNotChecked | M::ReferencedNotTold => Options::with_computed_values(),
         M::ProxyFedUncommitted => Options {

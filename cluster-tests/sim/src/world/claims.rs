@@ -29,6 +29,12 @@ pub(super) struct ClaimChecker {
     /// The acknowledged commit with the greatest seq, and when a commit was last acknowledged.
     newest_commit: Option<(u64, Tag)>,
     last_commit_us: Option<u64>,
+    /// The epochs whose acknowledged commits a later epoch may overwrite: durability was `local` in them.
+    pub(super) lossy_epochs: BTreeSet<u64>,
+    /// An administrator has discarded the end of the history, or has reset all disks.
+    has_discarded: bool,
+    /// A reset of all disks has undone a change of the members, and the proxies have not been told to accept that.
+    pub(super) has_lost_members: bool,
 }
 
 impl ClaimChecker {
@@ -39,6 +45,9 @@ impl ClaimChecker {
             false_since_us: BTreeMap::new(),
             newest_commit: None,
             last_commit_us: None,
+            lossy_epochs: BTreeSet::new(),
+            has_discarded: false,
+            has_lost_members: false,
         }
     }
 
@@ -50,6 +59,7 @@ impl ClaimChecker {
 
     /// Exceptions: an administrator has accepted a loss, or all disks were reset (TESTING.md, "Rollback of a disk").
     pub(super) fn excuse_earlier_commits(&mut self) {
+        self.has_discarded = true;
         self.newest_commit = None;
     }
 }
@@ -100,37 +110,46 @@ impl World {
 
     fn false_claims(&self, node: usize, report: &StatusReport) -> Vec<&'static str> {
         let StatusReport { status, claims, .. } = report;
-        let knows_members = self.lists_present_members(status);
+        let listed = BTreeSet::from_iter(status.nodes.iter().map(|row| row.id as usize - 1));
+        let knows_members = listed == self.ledger.members().all;
         let is_committing =
             self.claims.last_commit_us.is_some_and(|at| self.now - at < 3 * RECHECK_US);
+        let surely_survived =
+            if allows_failover(status) { self.surely_survived_failures(node) } else { 0 };
         let safety = match claims.commits_are_safe {
             Proved => self.is_newest_commit_on_running_node(),
-            Disproved => {
-                self.local_at.is_some()
-                    || self.has_rolled_back
-                    || self.hosts.iter().any(|host| host.damaged)
-            }
+            Disproved => self.has_lost_commits(),
             Unknown => true,
         };
         let commits = match claims.takes_commits {
-            Proved => self.can_commit(status),
+            Proved => status
+                .master
+                .as_deref()
+                .is_some_and(|name| self.may_commit(host_of(name), status.epoch)),
             // Exception: the members that the node knows are gone, and it has never heard of their successors.
             Disproved => !is_committing || !knows_members,
             Unknown => true,
         };
+        let survived = status.survives_failures as usize;
         let survival = match claims.survives_failure {
-            Proved => self.has_spare_voters(status, status.survives_failures as usize, None),
-            Disproved => status.survives_failures == 0,
-            Unknown => true,
+            Proved => self.may_survive(survived) && survived >= surely_survived.max(1),
+            Disproved => survived == 0 && surely_survived == 0,
+            Unknown => surely_survived == 0,
         };
+        let master = status.nodes.iter().find(|row| row.is(NodeRole::Master));
         let successor = match (claims.has_successor, &status.if_master_died.winner) {
-            (Proved, Some(winner)) => self.could_take_over(host_of(winner), status),
+            (Proved, Some(winner)) => {
+                self.may_take_over(host_of(winner), master.map(|row| host_of(&row.name)))
+            }
             (Proved, None) | (Disproved, Some(_)) => false,
-            (Disproved, None) | (Unknown, _) => true,
+            (Disproved, None) | (Unknown, _) => surely_survived == 0,
         };
         let members = match claims.members_are_current {
             Proved => knows_members,
-            Disproved => self.present_raft_leader() != Some(node) || self.has_rolled_back,
+            Disproved => {
+                self.ledger.raft_committed_on(node) < self.ledger.members().raft_index
+                    || self.claims.has_lost_members
+            }
             Unknown => true,
         };
         let names = claims.by_name().map(|(name, _)| name);
@@ -138,76 +157,27 @@ impl World {
         judged.filter(|(_, is_true)| !is_true).map(|(name, _)| name).collect()
     }
 
-    fn is_awake(&self, node: usize) -> bool {
-        self.hosts[node].process.is_some() && !self.hosts[node].stalled
-    }
-
-    fn can_vote(&self, node: usize) -> bool {
-        self.is_awake(node) && !self.ledger.has_forgotten_votes(node)
-    }
-
-    fn are_linked(&self, one: usize, other: usize) -> bool {
-        let count = self.hosts.len();
-        !self.links[one * count + other].cut && !self.links[other * count + one].cut
-    }
-
     fn is_newest_commit_on_running_node(&self) -> bool {
         let Some((seq, tag)) = self.claims.newest_commit else { return true };
         (0..self.hosts.len()).filter(|node| self.is_awake(*node)).any(|node| {
             let host = &self.hosts[node];
-            // Exceptions in TESTING.md: damage that no read has met ("Disks"), and a lost end ("A single node").
-            let cannot_know = host.damage_unseen || (self.hosts.len() == 1 && host.damaged);
+            // Exception: damage that no read has met (TESTING.md, "Disks").
+            let cannot_know = host.damage_unseen && host.medium.lock().is_current_rotten();
             cannot_know || self.ledger.still_has_commit(node, seq, &tag)
         })
     }
 
-    /// Whether the master that the status names runs, and reaches a majority that has promised no later epoch.
-    fn can_commit(&self, status: &Status) -> bool {
-        let Some(master) = status.master.as_deref().map(host_of) else { return false };
-        let follows = |node: &&usize| {
-            self.can_vote(**node)
-                && self.are_linked(master, **node)
-                && self.ledger.promise(**node) <= status.epoch
+    fn has_lost_commits(&self) -> bool {
+        let is_on_no_disk = |(seq, tag)| {
+            !(0..self.hosts.len()).any(|node| self.ledger.still_has_commit(node, seq, &tag))
         };
-        let has_majority =
-            |voters: &BTreeSet<usize>| 2 * voters.iter().filter(follows).count() > voters.len();
-        self.is_awake(master) && self.ledger.possible_voters().any(has_majority)
+        self.claims.has_discarded
+            || self.claims.newest_commit.is_some_and(is_on_no_disk)
+            || self.ledger.has_overwritten(&self.claims.lossy_epochs)
     }
+}
 
-    fn could_take_over(&self, winner: usize, status: &Status) -> bool {
-        let master = status.nodes.iter().find(|row| row.is(NodeRole::Master));
-        self.can_vote(winner)
-            && self.ledger.possible_voters().any(|voters| voters.contains(&winner))
-            && self.has_spare_voters(status, 0, master.map(|row| host_of(&row.name)))
-    }
-
-    /// Whether Raft and an election have `spare` more voters than they need, apart from the node `without`.
-    fn has_spare_voters(&self, status: &Status, spare: usize, without: Option<usize>) -> bool {
-        let working = |voters: &BTreeSet<usize>| {
-            voters.iter().filter(|node| Some(**node) != without && self.can_vote(**node)).count()
-        };
-        let in_raft = || status.nodes.iter().filter(|row| row.raft_voter);
-        let raft_voters = BTreeSet::from_iter(in_raft().map(|row| host_of(&row.name)));
-        let suffices = |voters: &BTreeSet<usize>| {
-            let may_have_witness = raft_voters.len() > voters.len();
-            let needed =
-                if may_have_witness { voters.len().div_ceil(2) } else { voters.len() / 2 + 1 };
-            working(voters) >= needed + spare
-        };
-        working(&raft_voters) > raft_voters.len() / 2 + spare
-            && self.ledger.possible_voters().any(suffices)
-    }
-
-    /// The node that has sent entries in the newest term, if it still leads.
-    fn present_raft_leader(&self) -> Option<usize> {
-        let (_, &leader) = self.raft_leaders.last_key_value()?;
-        (self.is_awake(leader) && self.ledger.says(leader).leads).then_some(leader)
-    }
-
-    /// Whether the status lists the hosts with which the Raft leader keeps connections.
-    fn lists_present_members(&self, status: &Status) -> bool {
-        let Some(leader) = self.present_raft_leader() else { return true };
-        let members = BTreeSet::from_iter(self.hosts[leader].book.iter().copied().chain([leader]));
-        members == status.nodes.iter().map(|row| row.id as usize - 1).collect()
-    }
+/// Exception: these settings come from the status. ToldTheTruth checks that they are what was asked for.
+fn allows_failover(status: &Status) -> bool {
+    !status.paused && status.maintenance.paused.is_empty() && status.durability != "all"
 }

@@ -45,6 +45,7 @@ impl World {
             self.accept_rollback_at_proxies();
             self.until(self.now + ACCEPT_EVERY_US, |_| false);
         }
+        self.claims.has_lost_members = false;
     }
 
     fn have_all_proxies_acknowledged(&self) -> bool {
@@ -92,6 +93,8 @@ impl World {
         self.let_proxies_finish();
         self.give_up_history(kept);
         self.trace.line(format_args!("FAULT all disks are put back, to seq {kept} or later"));
+        self.claims.has_lost_members |=
+            ledger.members().raft_voters != self.ledger.members().raft_voters;
         self.ledger.begin_again(ledger);
         self.clients.iter_mut().for_each(|client| client.sync_sent = None);
         (self.commands, self.raft_leaders) = known;

@@ -24,6 +24,8 @@ impl World {
         let settings: Vec<Durability> = running.map(|process| process.core.durability()).collect();
         if settings.contains(&Durability::Local) {
             self.local_at = Some(self.now);
+            let promises = (0..self.hosts.len()).map(|node| self.ledger.promise(node));
+            self.claims.lossy_epochs.extend(promises);
         }
         self.all_ever |= settings.contains(&Durability::All);
         if settings.iter().all(|setting| *setting == Durability::All) {

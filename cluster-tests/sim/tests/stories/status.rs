@@ -38,3 +38,15 @@ scenario!(
         cluster.toggle_pause(master);
     }
 );
+
+scenario!(
+    #[seeds(2, may_miss = 0)]
+    fn durability_all_takes_no_commits_without_a_voter(setup: &mut Setup) {
+        let cluster = setup.start_voters(3);
+        cluster.commit(6);
+        cluster.set_durability_all();
+        let [_, slave] = cluster.master_and_slaves();
+        cluster.kill(slave);
+        cluster.pass(millis(5000));
+    }
+);

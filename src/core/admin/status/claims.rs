@@ -165,6 +165,8 @@ fn data_safety(view: &ClusterView, status: &Status, knows_voters: bool) -> DataS
         || view.fresh_beats().any(|(_, beat)| has_cut_committed_data(view, beat))
         || view.fresh_beats().any(|(_, beat)| recent_lost_end(view, beat).is_some())
         || lone_commits.iter().any(|count| *count > Some(0))
+        || (view.fresh_beats().any(|(_, beat)| beat.report().repair_bytes > 0)
+            && mutant!(RepairTakenForLoss))
     {
         return DataSafety::Lost;
     }

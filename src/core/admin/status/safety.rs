@@ -68,7 +68,8 @@ pub(super) fn health_verdict(view: &ClusterView) -> Verdict {
 /// Whether the heartbeats show a master that takes commits.
 pub(super) fn can_commit(view: &ClusterView) -> bool {
     let Some(master) = view.serving_master() else { return false };
-    let commits_wait = !durability::durability_status(view).waits_for.is_empty();
+    let commits_wait = !durability::durability_status(view).waits_for.is_empty()
+        && !mutant!(AllTakesCommitsWithMost);
     // With durability `local`, stalled replication alone does not stop commits.
     let is_local = view.durability() == Durability::Local;
     // A slave stays in sync by its own account when it and the master no longer hear each other.
@@ -78,8 +79,8 @@ pub(super) fn can_commit(view: &ClusterView) -> bool {
     let counts =
         |id: &NodeId| follows(*id) || (is_local && view.stalled_from_master(*id).is_some());
     let has_majority = view.voters().into_iter().filter(counts).count() >= view.majority();
-    let commits_stop =
-        commits_wait || view.is_master_stalled() || view.smallest_refused_commit_bytes() == Some(0);
+    let is_full = view.smallest_refused_commit_bytes() == Some(0) && !mutant!(FullDisksTakeCommits);
+    let commits_stop = commits_wait || view.is_master_stalled() || is_full;
     has_majority && !commits_stop
 }
 
@@ -167,7 +168,7 @@ pub(super) fn tolerable_failure_count(view: &ClusterView) -> u32 {
         return 0;
     }
     // With durability `all`, the next failed voter stops commits.
-    if view.durability() == Durability::All {
+    if view.durability() == Durability::All || mutant!(SurvivalDenied) {
         return 0;
     }
     spare_voters_without(view, &[]).unwrap_or(0) as u32
@@ -275,7 +276,7 @@ fn counted_election_reports(
     let sound: Vec<_> =
         all.iter().copied().filter(|(_, beat)| harmful_damage(beat).is_none()).collect();
     let raft = VoterCounts::count(&view.raft_voters(), votes);
-    if 2 * raft.working <= raft.total {
+    if 2 * raft.working <= raft.total || mutant!(SuccessorDenied) {
         return None;
     }
     if sound.len() >= view.election_reports_needed() {

@@ -210,6 +210,10 @@ pub(in crate::world) struct Interceptor {
 }
 
 impl Interceptor {
+    pub(in crate::world) fn is_in_the_way(&self) -> bool {
+        self.holds.is_some() || self.loses_raft.is_some()
+    }
+
     /// Returns the message unless it is held back.
     pub(in crate::world) fn pass(&mut self, flight: MessageInFlight) -> Option<MessageInFlight> {
         if let Some(Kind::Raft(raft)) = &flight.message.kind
