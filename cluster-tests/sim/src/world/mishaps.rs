@@ -5,8 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use packmaster_core::admin::model::words::NodeRole;
-use packmaster_core::admin::model::{Certainty, Status};
+use packmaster_core::admin::model::Certainty;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AddMember, ConfigSet, Drain, SetPause};
 
@@ -32,11 +31,9 @@ struct Storm {
 }
 
 impl Storm {
-    /// Whether a cluster with this status must get through the round without a loss.
-    fn is_survivable(&self, before: &Status) -> bool {
-        let voters = before.nodes.iter().filter(|row| row.is_data_voter()).count();
-        let may_shrink =
-            self.have_voters_changed || before.nodes.iter().any(|row| row.is(NodeRole::Witness));
+    /// Whether a cluster that had so many data voters must get through the round without a loss.
+    fn is_survivable(&self, voters: usize, has_witness: bool) -> bool {
+        let may_shrink = self.have_voters_changed || has_witness;
         self.harmed.is_empty() || (!may_shrink && 2 * self.harmed.len() < voters)
     }
 }
@@ -58,8 +55,15 @@ impl World {
 
     fn run_round(&mut self, storm: &mut Storm) -> bool {
         self.commit_for(300_000);
-        let Some((master, before)) = self.serving_master() else { return true };
-        let members = Vec::from_iter(before.status.nodes.iter().map(|row| host_of(&row.name)));
+        let serves = |world: &World| world.serving_master().is_some();
+        assert!(
+            serves(self) || self.holds_soon(serves),
+            "violated AdviceHeals: no master serves after the repair"
+        );
+        let (master, _) = self.serving_master().expect("just checked");
+        let members = Vec::from_iter(self.ledger.members().all.iter().copied());
+        let voters = members.iter().filter(|node| self.ledger.is_voter(**node)).count();
+        let has_witness = members.iter().any(|node| self.ledger.is_witness(*node));
         if members.len() < 3 {
             return true;
         }
@@ -85,7 +89,7 @@ impl World {
         if result == OperatorResult::DecisionNeeded {
             self.count("operator must decide");
             assert!(
-                !storm.is_survivable(&before.status),
+                !storm.is_survivable(voters, has_witness),
                 "violated AdviceHeals: a needless decision"
             );
         }
@@ -93,7 +97,7 @@ impl World {
     }
 
     pub(super) fn commit_for(&mut self, us: u64) {
-        for client in 0..self.clients.len() {
+        for client in 0..self.options.clients {
             self.clients[client].quiet = false;
             self.clients[client].packs = false;
             self.turn(client, 1000);

@@ -2,6 +2,7 @@
 //!
 //! The operator reads the status of one node once a second, and runs the first advised command that it can, where the
 //! advice says. All that it knows beside the status is which hosts and disks are gone for good. It discards nothing.
+//! Advice that it does not understand fails the run.
 
 use std::collections::BTreeSet;
 
@@ -52,7 +53,12 @@ fn is_all_well(report: &StatusReport) -> bool {
 /// The host that a step names, as in "n2" or "the host of n2 (n2)".
 fn named_host(step: &NextStep) -> Option<usize> {
     let words = step.host.as_ref()?.trim_start_matches("the host of ");
-    words.split(' ').next().filter(|word| word.starts_with('n')).map(host_of)
+    let name = words.split(' ').next().filter(|word| word.starts_with('n'));
+    Some(host_of(name.unwrap_or_else(|| not_understood(step))))
+}
+
+fn not_understood(step: &NextStep) -> ! {
+    panic!("violated AdviceHeals: the operator does not understand `{}`", step.shell_line())
 }
 
 impl World {
@@ -75,7 +81,8 @@ impl World {
                 self.start_if_stopped(asked);
                 continue;
             };
-            if is_all_well(&report) {
+            if is_all_well(&report) && self.do_all_voters_work() {
+                self.check_commit_through(asked);
                 return OperatorResult::Healthy;
             }
             let said =
@@ -120,6 +127,24 @@ impl World {
                 self.run_advised_command(act, host.unwrap_or(asked));
             }
         }
+    }
+
+    fn do_all_voters_work(&self) -> bool {
+        self.ledger.members().raft_voters.iter().all(|node| self.may_vote(*node))
+    }
+
+    /// A witness takes no clients, so a data voter stands in for it.
+    fn check_commit_through(&mut self, node: usize) {
+        let mut nodes = [node].into_iter().chain(0..self.hosts.len());
+        let home = nodes.find(|node| self.ledger.is_voter(*node)).unwrap_or(node);
+        let client = self.add_probe(home);
+        let end = self.now + SETTLES_WITHIN_US;
+        assert!(
+            self.until(end, |world| world.clients[client].commits_here > 0),
+            "violated AdviceHeals: the status says healthy, but n{} takes no commit",
+            home + 1
+        );
+        self.clients[client].quiet = true;
     }
 
     /// A node that takes no part must name a node to ask, at least if it hears a master that serves.
@@ -168,6 +193,8 @@ impl World {
         if host.is_some_and(is_gone) {
             return None;
         }
+        let on_host =
+            |act: fn(usize) -> Act| Some(act(host.unwrap_or_else(|| not_understood(step))));
         let is_stopped = host.is_some_and(|node| self.hosts[node].process.is_none());
         let words = Vec::from_iter(step.command.split(' '));
         let force = words.contains(&"--force");
@@ -177,11 +204,11 @@ impl World {
             | [_, "ctl", "status", "--node", _]
                 if is_stopped =>
             {
-                return host.map(Act::Start);
+                return on_host(Act::Start);
             }
-            ["systemctl", "restart", _] => return host.map(Act::Restart),
+            ["systemctl", "restart", _] => return on_host(Act::Restart),
             [_, "status"] | [_, "ctl", "status", "--node", _] => {
-                return host.map(Act::ReadStatusOf);
+                return on_host(Act::ReadStatusOf);
             }
             [_, "ctl", "rescue" | "salvage", ..]
             | [_, "ctl", "promote", _, "--accept-loss", "--dry-run"] => {
@@ -203,7 +230,22 @@ impl World {
             [_, "ctl", "config", "set", name, value] => {
                 Verb::ConfigSet(ConfigSet { name: name.into(), value: value.into() })
             }
-            _ => return None,
+            // The node has started meanwhile, or its host may come back.
+            ["systemctl", "start", _] | [_, "ctl", "member", "remove", ..] => return None,
+            // This is to put the newest data directory back, which is gone.
+            ["systemctl", "stop", _] => return None,
+            // Suggestions.
+            [_, "ctl", "member", "add", _]
+            | [_, "ctl", "promote", _]
+            | [_, "ctl", "pack", "--wait" | "--cancel"] => {
+                return None;
+            }
+            // These only show something.
+            [_, "ctl", "history" | "generations" | "top" | "log" | "verify", ..]
+            | [_, "ctl", "status", "--watch" | "--all"]
+            | [_, "ctl", "orphans", "list"]
+            | ["ls" | "df" | "dmesg" | "vmstat" | "date", ..] => return None,
+            _ => not_understood(step),
         };
         Some(Act::Request(verb))
     }
@@ -268,12 +310,13 @@ impl World {
         })
     }
 
-    /// The node that takes commits as master, and its status. StatusIsTrue holds that against the facts.
+    /// The node that takes commits as master, and its status. The disks and links must agree.
     pub(super) fn serving_master(&self) -> Option<(usize, StatusReport)> {
         let mut reports =
             (0..self.hosts.len()).filter_map(|node| Some((node, self.read_status(node)?)));
-        reports.find(|(_, StatusReport { status, .. })| {
-            status.verdict != Verdict::Unavailable
+        reports.find(|(node, StatusReport { status, .. })| {
+            self.may_commit(*node, status.epoch)
+                && status.verdict != Verdict::Unavailable
                 && status.master.as_ref() == Some(&status.answered_by)
         })
     }
