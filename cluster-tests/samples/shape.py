@@ -2,6 +2,8 @@
 
 import re
 
+# These numbers say how safe the data is, and are the same in every run.
+FIXED_NUMBERS = r"(survives\S*[ =]\d+|\d+ of \d+ voters|only \d+ of \d+|discarded: \d+|echo \$\? \d+)"
 VARIABLE_PARTS = [
     (r"pm1_\w+", "TOKEN"),
     (r"\d{4}-?\d\d-?\d\d[T ]\d\d:?\d\d:?\d\d(\.\d+)?Z?", "TIME"),
@@ -19,6 +21,7 @@ VARIABLE_PARTS = [
 def shape(output: str) -> list[str]:
     # The widths of columns and the ends of lines depend on the lengths of numbers.
     text = " ".join(output.split())
+    fixed = re.findall(FIXED_NUMBERS, text)
     for pattern, placeholder in VARIABLE_PARTS:
         text = re.sub(pattern, placeholder, text)
-    return text.split()
+    return text.split() + fixed

@@ -17,3 +17,8 @@ class ShapeTest(unittest.TestCase):
         for old, new in changes:
             with self.subTest(old):
                 self.assertNotEqual(shape(SAMPLE.replace(old, new)), shape(SAMPLE))
+
+    def test_numbers_about_safety_may_not(self) -> None:
+        for text in ["survives {}", '"survives_failures": {}', "survives={}", "{} of 3 voters", "$ echo $?\n{}"]:
+            with self.subTest(text):
+                self.assertNotEqual(shape(text.format(0)), shape(text.format(1)))
