@@ -93,13 +93,18 @@ fn remove_least_needed_file(config: &Config, log: &Logger) -> Result<bool, DiskE
     let Some(name) = least_needed_file(&disk, config.node)? else { return Ok(false) };
     let bytes = disk.open(&name)?.len()?;
     warn!(log, "the disk is full: removing a file that this node can do without"; "file" => &name, "bytes" => bytes);
-    // The previous process may have ended before its link to the current file was durable.
-    disk.sync_dir()?;
-    disk.remove(&name)?;
+    remove_after_sync(&disk, &name)?;
     std::thread::sleep(Duration::from_millis(disk_space::removal_ms(bytes)));
     // If this fails, the space shows later.
     let _ = free_space::count_removed_file(&config.data, u64::MAX);
     Ok(true)
+}
+
+/// The previous process may have ended before its link to the current file was durable. After a power failure, the
+/// link would then name the removed file.
+fn remove_after_sync(disk: &dyn Disk, name: &str) -> Result<(), DiskError> {
+    disk.sync_dir()?;
+    disk.remove(name)
 }
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
 use std::cell::Cell;
 
+use packmaster_core::storage::layer::DiskLayer;
+
 use super::*;
 use crate::config::EXAMPLE;
 use crate::telemetry::testing::Lines;
@@ -80,4 +82,32 @@ fn the_start_waits_for_the_recorded_space() {
     std::thread::sleep(FREE_SPACE_POLL_INTERVAL * 3 / 2);
     let text = lines.text();
     assert!(!text.contains("there is free space: starting"), "{text}");
+}
+
+#[test]
+fn an_older_file_stays_until_the_directory_is_synced() {
+    struct CannotSync(PosixDisk);
+
+    impl DiskLayer for CannotSync {
+        fn disk(&self) -> &dyn Disk {
+            &self.0
+        }
+
+        fn on_sync_dir(&self) -> Result<(), DiskError> {
+            Err(DiskError::Io {
+                verb: "sync",
+                name: ".".into(),
+                source: std::io::ErrorKind::Other.into(),
+            })
+        }
+    }
+
+    let dir = tempfile::tempdir().unwrap();
+    let disk = CannotSync(PosixDisk::new(dir.path()));
+    let name = "g00000001.durus";
+    disk.create(name).unwrap();
+    assert!(remove_after_sync(&disk, name).is_err());
+    assert!(disk.exists(name).unwrap());
+    remove_after_sync(&disk.0, name).unwrap();
+    assert!(!disk.exists(name).unwrap());
 }
