@@ -30,6 +30,16 @@ run_stages() {
     printf '%s\n' "${durations[@]}"
 }
 
+# Prints a seed that follows from the commit and the date, so that each night and each commit has another one.
+new_seed() {
+    local source_id hash
+    # A source archive has no commit, so a checksum of the core stands for it.
+    source_id=$(git --git-dir=.git rev-parse HEAD 2>/dev/null) ||
+        source_id=$(find src/core -name '*.rs' -print0 | LC_ALL=C sort -z | xargs -0 cat | sha1sum)
+    hash=$(sha1sum <<<"$source_id $(date -u +%F)")
+    echo $((16#${hash:0:10}))
+}
+
 as_root() { if [ "$(id -u)" = 0 ]; then "$@"; else sudo "$@"; fi; }
 
 install_packages() {

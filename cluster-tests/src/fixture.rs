@@ -74,8 +74,7 @@ impl Fixture {
     pub fn start(name: &str, builder: Builder, places: &[Place], seed: u64) -> Fixture {
         permit::take();
         let began = Instant::now();
-        let seed = std::env::var("REAL_FAULTS_SEED")
-            .map_or(seed, |text| text.parse().expect("REAL_FAULTS_SEED is a number"));
+        let seed = crate::seed::choose(seed);
         println!("{name}: seed {seed}");
         let file = tempfile::NamedTempFile::new().expect("make a file for the cells");
         // Only the free name is needed: stock Durus creates the file.

@@ -27,6 +27,7 @@ pub mod permit;
 pub mod ports;
 pub mod proxy;
 pub mod python;
+pub mod seed;
 pub mod status;
 pub mod stock;
 pub mod stock_client;

@@ -108,8 +108,7 @@ fn round(cluster: &mut Cluster, number: u64, rng: &mut Rng) -> serde_json::Value
 
 fn rounds(time: Duration, seed: u64) {
     permit::take();
-    let seed = std::env::var("REAL_FAULTS_SEED")
-        .map_or(seed, |text| text.parse().expect("REAL_FAULTS_SEED is a number"));
+    let seed = cluster_tests::seed::choose(seed);
     println!("seed {seed}");
     let mut rng = Rng::new(seed);
     let mut cluster = Builder::default().shipped_timing().start();

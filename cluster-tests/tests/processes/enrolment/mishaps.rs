@@ -128,7 +128,7 @@ fn the_advice_readmits_a_revoked_disk_without_a_raft_log() {
 #[test]
 #[ignore = "the long run"]
 fn long_run_the_advice_heals_a_storm_of_mishaps() {
-    let seed = std::env::var("REAL_FAULTS_SEED").map_or(1, |text| text.parse().unwrap());
+    let seed = cluster_tests::seed::choose(1);
     let mut rng = Rng::new(seed);
     under_clients(|site| {
         for mishap in MISHAPS.into_iter().cycle().skip(rng.index(MISHAPS.len())).take(STORM_ROUNDS)

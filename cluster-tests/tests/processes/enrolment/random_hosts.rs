@@ -2,7 +2,7 @@
 //! database than the one that its place or its arguments name.
 
 use cluster_tests::disks::{FileSystem, SmallDisk};
-use cluster_tests::stock;
+use cluster_tests::{seed, stock};
 use packmaster_sim::rng::Rng;
 use std::process::Command;
 
@@ -145,7 +145,7 @@ fn commands_stay_with_their_site_that_began_empty() {
 #[test]
 #[ignore = "the long run"]
 fn long_run_commands_stay_with_their_site() {
-    (3..11).for_each(|seed| run(seed, 25));
+    (3..11).for_each(|fixed| run(seed::choose(fixed), 25));
 }
 
 /// On both, the device of a file differs from the one that `/proc` shows.
@@ -158,13 +158,13 @@ fn long_run_commands_stay_with_their_site_on_btrfs_and_overlayfs() {
     let Some(hosts) = Hosts::new() else { return };
     let home = hosts.path(0, "");
     let btrfs = SmallDisk::mount_as(FileSystem::Btrfs, &home, 1024).unwrap();
-    let hosts = run_on(hosts, 1, 16);
+    let hosts = run_on(hosts, seed::choose(1), 16);
     hosts.type_in(0, "rm -r site*; mkdir upper work");
     let layers = "lowerdir=../host 1,upperdir=upper,workdir=work";
     let mut mount = Command::new("mount");
     stock::run(mount.args(["-t", "overlay", "overlay", "-o", layers, "."]).current_dir(&home))
         .unwrap();
-    let _hosts = run_on(hosts, 2, 16);
+    let _hosts = run_on(hosts, seed::choose(2), 16);
     stock::run(Command::new("umount").arg("-l").arg(&home)).unwrap();
     drop(btrfs);
 }
