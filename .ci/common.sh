@@ -82,6 +82,7 @@ cargo_test() {
 run_tests() {
     local log skips=$1
     shift
+    [ -z "${NO_SKIPS:-}" ] || skips=/dev/null
     log=$(mktemp -p "$CARGO_TARGET_DIR" tests.XXXXXX.log)
     if ! "$@" 2>&1 | tee "$log"; then
         # A panic's message is followed by long logs of nodes, and CI services show only the end of the output.

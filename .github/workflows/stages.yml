@@ -35,8 +35,18 @@ jobs:
       - name: Install the keys with which debootstrap checks Debian
         if: matrix.stage == 'deployment' || matrix.stage == 'bare'
         run: sudo apt-get update -qq && sudo apt-get install -y -qq debian-archive-keyring
+      - name: Install micromamba, which brings Kubernetes and cargo-deny
+        if: matrix.stage == 'deployment' || matrix.stage == 'lints'
+        uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - name: Load the kernel module for the Services of Kubernetes
+        if: matrix.stage == 'deployment'
+        run: sudo modprobe br_netfilter
       # As root, because the tests of real faults create network namespaces and mount small disks.
       # The tests keep their files in the target directory. Below /home, a default ACL would override their umask.
-      - run: sudo env PATH="$PATH" HOME="$HOME" CARGO_TARGET_DIR=/var/cache/packmaster-ci FUZZ_SECONDS=60 .ci/run "$STAGE"
+      - run: >-
+          sudo env PATH="$PATH" HOME="$HOME" CARGO_TARGET_DIR=/var/cache/packmaster-ci FUZZ_SECONDS=60 NO_SKIPS=1
+          .ci/run "$STAGE"
         env:
           STAGE: ${{ matrix.stage }}

@@ -1,7 +1,7 @@
-//! A cgroup with a memory limit, below that of the tests.
+//! A cgroup with a memory limit, below or beside that of the tests.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
@@ -14,8 +14,10 @@ impl MemoryCgroup {
         let groups = fs::read_to_string("/proc/self/cgroup")?;
         let own = |controller| groups.lines().find_map(|line| Some(line.split_once(controller)?.1));
         let (parent, file) = match own(":memory:") {
-            Some(group) => (format!("/sys/fs/cgroup/memory{group}"), "memory.limit_in_bytes"),
-            None => (format!("/sys/fs/cgroup{}", own("0::").context("no cgroup")?), "memory.max"),
+            Some(group) => {
+                (format!("/sys/fs/cgroup/memory{group}").into(), "memory.limit_in_bytes")
+            }
+            None => (own("0::").and_then(nearest_with_limits).context("no cgroup")?, "memory.max"),
         };
         let group = MemoryCgroup(
             tempfile::Builder::new().prefix("packmaster-test-").tempdir_in(parent)?.keep(),
@@ -34,6 +36,15 @@ impl MemoryCgroup {
             self.0.display()
         )
     }
+}
+
+/// With version 2, a cgroup that has processes cannot limit its children. So the new one goes below an ancestor.
+fn nearest_with_limits(own: &str) -> Option<PathBuf> {
+    let limits_children = |group: &&Path| {
+        fs::read_to_string(group.join("cgroup.subtree_control"))
+            .is_ok_and(|names| names.contains("memory"))
+    };
+    Path::new(&format!("/sys/fs/cgroup{own}")).ancestors().find(limits_children).map(Path::to_owned)
 }
 
 impl Drop for MemoryCgroup {
