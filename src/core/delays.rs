@@ -72,6 +72,10 @@ pub const CONTROLLER_EVERY_US: u64 = 10_000;
 pub const PROPOSE_AGAIN_MS: u64 = 300;
 /// The controller asks a voter for its position again after this long.
 pub const FENCE_AGAIN_MS: u64 = 100;
+/// The same for a voter that has answered, in an election that has lasted for `ELECTION_STUCK_MS`.
+pub(crate) const STUCK_FENCE_AGAIN_MS: u64 = 1000;
+/// An election that lasts so long probably waits for an administrator.
+pub(crate) const ELECTION_STUCK_MS: u64 = 15_000;
 /// What a heartbeat says about third nodes is ignored when the heartbeat is older than this.
 pub const VIEW_VALID_MS: u64 = 1000;
 /// Elections that are held only so that a recovered node counts again are at least this far apart, for each process.
@@ -333,6 +337,8 @@ pub const REPAIR_PEER_TIMEOUT_MS: u64 = 2000;
 pub const RECONSTRUCT_AFTER_MS: u64 = 2000;
 /// After a failed reconstruction, the pause doubles up to this time. It is longer for a large file.
 pub const RECONSTRUCT_AGAIN_MS_MAX: u64 = 8000;
+/// The same if all running nodes have answered, and none has the missing bytes.
+pub(crate) const HOPELESS_RECONSTRUCT_AGAIN_MS_MAX: u64 = 600_000;
 /// A peer that is too busy to serve a block is asked again after this long.
 pub const LENDER_BUSY_MS: u64 = 50;
 /// A master whose uncommitted transactions are damaged hands over after this long.

@@ -378,6 +378,9 @@ mutants! {
     @not_exported
     LeadGivenToAnyVoter: "a leaving Raft leader hands over to a voter that has the log", "packmaster 0.6.0";
     LeadsBeforeTermStored: "a Raft leader sends nothing before its term is stored", "packmaster 0.7.0";
+    // A cluster that waits for an administrator.
+    StuckElectionAsksOften: "an election that is stuck asks its voters less often", "packmaster 0.7.0";
+    HopelessRepairRepeated: "files that cannot repair each other are compared less and less often", "packmaster 0.7.0";
     // Wrong bases.
     BaseUnchecked: "a base is checked against the records that it was built from", "packmaster 0.7.0";
     WrongBuilderStays: "a master that finds its own base wrong hands over, and the pack goes on", "design";

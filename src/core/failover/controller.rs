@@ -23,7 +23,9 @@ use super::stalls::{self, StallFailoverState};
 pub use super::timing::Timing;
 pub use super::view::ControllerView;
 use crate::control::{AUTOMATIC, ElectionPhase, LOW_SPACE_LEVEL, Member};
-use crate::delays::{FENCE_AGAIN_MS, PROPOSE_AGAIN_MS, RetryTimer};
+use crate::delays::{
+    ELECTION_STUCK_MS, FENCE_AGAIN_MS, PROPOSE_AGAIN_MS, RetryTimer, STUCK_FENCE_AGAIN_MS,
+};
 use crate::plausible::EPOCH_AHEAD_MAX;
 use crate::policy::commit_space;
 use crate::policy::failed_packs::room_handover_reason;
@@ -206,13 +208,19 @@ impl Controller {
         view: &ControllerView<'_>,
         out: &mut Vec<ControllerAction>,
     ) {
+        let is_stuck = self
+            .current_fence_since
+            .is_some_and(|(_, since)| view.now.since_ms(since) >= ELECTION_STUCK_MS)
+            && !mutant!(StuckElectionAsksOften);
         for voter in view.state.voters() {
             let report = self.position_reports.get(&voter);
             if report.is_some_and(|report| report.counts_for_majority(view.state)) {
                 continue;
             }
             let timer = self.fence_request_timers.entry(voter).or_default();
-            if timer.take_if_due(FENCE_AGAIN_MS, view.now) {
+            let again_ms =
+                if is_stuck && report.is_some() { STUCK_FENCE_AGAIN_MS } else { FENCE_AGAIN_MS };
+            if timer.take_if_due(again_ms, view.now) {
                 out.push(ControllerAction::AskFence { voter, epoch });
             }
         }

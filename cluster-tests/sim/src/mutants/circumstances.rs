@@ -64,6 +64,7 @@ pub fn options_for(mutant: Mutant) -> Options {
         M::SurvivalDenied | M::SuccessorDenied => {
             Options { faults: false, faults_ms: 4000, ..usual }
         }
+        M::StuckElectionAsksOften | M::HopelessRepairRepeated => Options::with_all_damaged(),
         M::RepairTakenForLoss => Options { live_rot_permille: 300, ..usual },
         M::OwnClockBelieved => Options::with_wrong_clock(),
         M::StatelessNotChecked | M::ReferencedNotTold => Options::with_computed_values(),

@@ -43,7 +43,7 @@ impl World {
         self.last_copies();
         // The enumeration repeats each story with thousands of crashes. The story's run without one is checked.
         if self.scenario.as_ref().is_none_or(|hooks| !hooks.has_crash_point()) {
-            self.check_comes_to_rest();
+            self.check_comes_to_rest(false);
         }
         // An election or a pack may be in progress, so the files need not be equal any more.
         let nodes = (0..self.hosts.len()).filter(|node| self.takes_part(*node));
@@ -55,7 +55,7 @@ impl World {
     pub(super) fn end_before_decision(&mut self) {
         // The copiers are clients too.
         self.mending = true;
-        self.check_comes_to_rest();
+        self.check_comes_to_rest(true);
         // The disks that are left may lack the end of the history.
         let tip = self.ledger.newest_tip_ever().expect("a node has had a file");
         for node in (0..self.hosts.len()).filter(|_| self.local_at.is_some()) {

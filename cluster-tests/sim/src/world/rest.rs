@@ -20,6 +20,7 @@ use super::World;
 /// The bounds apply to each window of this length: longer than the first pause of any retry in a simulation.
 const WINDOW_SECONDS: u64 = 3;
 /// One run of `LONG_REST_EVERY` must rest for so many windows in a row, to show work that comes back after a pause.
+/// So must every cluster that waits for a decision, since it has reason to retry.
 const LONG_REST_WINDOWS: u64 = 10;
 const LONG_REST_EVERY: u64 = 8;
 /// Time for pending work. A pack may wait 10 s for a slow node.
@@ -108,10 +109,11 @@ impl World {
         }
     }
 
-    pub(super) fn check_comes_to_rest(&mut self) {
+    pub(super) fn check_comes_to_rest(&mut self, awaits_decision: bool) {
         self.clients.iter_mut().for_each(|client| client.quiet = true);
         let deadline = self.now + PENDING_WORK_US + self.backlog_us();
-        let windows = if self.rng.below(LONG_REST_EVERY) == 0 { LONG_REST_WINDOWS } else { 1 };
+        let is_long = awaits_decision || self.rng.below(LONG_REST_EVERY) == 0;
+        let windows = if is_long { LONG_REST_WINDOWS } else { 1 };
         while let Some((counter, count)) = (0..windows).find_map(|_| self.excess_in_next_window()) {
             assert!(
                 self.now < deadline,

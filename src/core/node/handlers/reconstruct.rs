@@ -23,7 +23,10 @@ use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
 
-use crate::delays::{RECONSTRUCT_AFTER_MS, RECONSTRUCT_AGAIN_MS_MAX, REPAIR_PEER_TIMEOUT_MS};
+use crate::delays::{
+    HOPELESS_RECONSTRUCT_AGAIN_MS_MAX, RECONSTRUCT_AFTER_MS, RECONSTRUCT_AGAIN_MS_MAX,
+    REPAIR_PEER_TIMEOUT_MS,
+};
 use crate::node::state::{
     Context, DiskTaskPurpose, Event, HandlerResult, JobPurpose, jobs, local_file, peers, refuse,
     voter,
@@ -31,6 +34,7 @@ use crate::node::state::{
 use crate::pack::{Job, JobOutcome, JobResult};
 use crate::policy::disk_space::FREE_BYTES_MIN;
 use crate::policy::eligible;
+use crate::policy::retry_pause::RetryPause;
 use crate::shelf::damage::reconstruct::ReconstructOutcome::{Merged, Saved, Sums};
 use crate::shelf::damage::reconstruct::{
     COMPARED_BYTES_MAX, DIFFERING_BYTES_MAX, FilePatches, MergeOutcome, Patches, ReconstructJob,
@@ -64,6 +68,8 @@ struct ReconstructionBackoff {
     started_at: Now,
     duration_ms: u64,
     failures: u32,
+    /// How many failures have shown that no running node has the missing bytes.
+    hopeless_failures: u32,
     /// The processes of other nodes that were running when the last attempt began.
     peers_at_last_attempt: BTreeSet<(NodeId, u64)>,
     /// A checksum of the blocks with which a merge has failed. A merge of the same blocks would fail again.
@@ -79,6 +85,7 @@ struct ReconstructionAttempt {
     remaining_peers: Vec<NodeId>,
     compare_offset: u64,
     differing_blocks_by_peer: BTreeMap<NodeId, Patches>,
+    have_all_answered: bool,
     stage: ReconstructionStage,
 }
 
@@ -156,6 +163,7 @@ impl FileReconstructor {
             started_at: cx.now,
             duration_ms: RECONSTRUCT_AFTER_MS,
             failures: 0,
+            hopeless_failures: 0,
             peers_at_last_attempt: BTreeSet::new(),
             failed_merge_input_crc: None,
         });
@@ -166,6 +174,7 @@ impl FileReconstructor {
                 if attempt.compare_offset > 0 && *resend_count < REQUEST_RETRIES_MAX {
                     return attempt.send_compare_request(sums.clone(), resend_count + 1, cx);
                 }
+                attempt.have_all_answered = false;
                 self.compare_with_next_peer(cx);
             }
             return;
@@ -175,6 +184,9 @@ impl FileReconstructor {
         if !has_new_peer && cx.now.since_ms(pause.started_at) < pause.duration_ms {
             return;
         }
+        if has_new_peer {
+            pause.hopeless_failures = 0;
+        }
         let remaining_peers = running.iter().rev().map(|(id, _)| *id).collect();
         pause.peers_at_last_attempt = running;
         self.attempt = Some(ReconstructionAttempt {
@@ -182,6 +194,7 @@ impl FileReconstructor {
             remaining_peers,
             compare_offset: 0,
             differing_blocks_by_peer: BTreeMap::new(),
+            have_all_answered: true,
             stage: ReconstructionStage::Summing { job: 0 },
         });
         self.continue_comparison(cx);
@@ -227,10 +240,27 @@ impl FileReconstructor {
     fn fail_attempt(&mut self, cx: &Context) {
         let Some(attempt) = self.attempt.take() else { return };
         let Some(pause) = &mut self.backoff else { return };
-        let ms = (RECONSTRUCT_AFTER_MS << pause.failures.min(8)).min(RECONSTRUCT_AGAIN_MS_MAX);
-        pause.started_at = cx.now;
-        pause.duration_ms = ms + attempt.target_file.end() / FILE_BYTES_PER_BACKOFF_MS;
         pause.failures += 1;
+        if !attempt.have_all_answered {
+            pause.hopeless_failures = 0;
+        }
+        let up_to = |max_ms| RetryPause { first_ms: RECONSTRUCT_AFTER_MS, max_ms };
+        let usual_ms = up_to(RECONSTRUCT_AGAIN_MS_MAX).after_ms(pause.failures);
+        let hopeless_ms =
+            up_to(HOPELESS_RECONSTRUCT_AGAIN_MS_MAX).after_ms(pause.hopeless_failures);
+        pause.started_at = cx.now;
+        pause.duration_ms =
+            usual_ms.max(hopeless_ms) + attempt.target_file.end() / FILE_BYTES_PER_BACKOFF_MS;
+    }
+
+    /// The other nodes' files do not help, and will not before one of these nodes restarts or another one appears.
+    fn fail_hopeless_attempt(&mut self, cx: &Context) {
+        if let Some(pause) = &mut self.backoff
+            && !mutant!(HopelessRepairRepeated)
+        {
+            pause.hopeless_failures += 1;
+        }
+        self.fail_attempt(cx);
     }
 
     // ---- comparing ----
@@ -262,7 +292,7 @@ impl FileReconstructor {
             ReconstructTarget::InUse { .. } => blocks().next().is_none(),
         };
         if is_useless {
-            return self.fail_attempt(cx);
+            return self.fail_hopeless_attempt(cx);
         }
         let job = start_job(ReconstructJob::Merge(damaged, copies), cx);
         attempt.stage = ReconstructionStage::Merging { job, input_crc };
@@ -349,7 +379,7 @@ impl FileReconstructor {
                 cx.request_heartbeat();
             }
         }
-        self.fail_attempt(cx);
+        self.fail_hopeless_attempt(cx);
     }
 
     fn on_merge_succeeded(&mut self, restored: FilePatches, cx: &mut Context) {
