@@ -13,7 +13,7 @@ step() { printf '%s  %s\n' "$(date +%H:%M:%S)" "$*"; }
 
 # Runs the named stages until one fails, and prints how long each took.
 run_stages() {
-    local stage began durations=()
+    local stage began
     for stage; do
         if [[ $stage == */* || ! -f .ci/stages/$stage ]]; then
             echo "there is no stage '$stage'; the stages are: $(cd .ci/stages && echo *)" >&2
@@ -24,10 +24,8 @@ run_stages() {
         step "stage $stage"
         began=$SECONDS
         bash ".ci/stages/$stage" || { echo "the stage $stage has failed" >&2; exit 1; }
-        durations+=("$((SECONDS - began)) s  $stage")
+        step "stage $stage has passed in $((SECONDS - began)) s"
     done
-    step "all passed"
-    printf '%s\n' "${durations[@]}"
 }
 
 # Prints a seed that follows from the commit and the date, so that each night and each commit has another one.
@@ -42,10 +40,13 @@ new_seed() {
 
 as_root() { if [ "$(id -u)" = 0 ]; then "$@"; else sudo "$@"; fi; }
 
-install_packages() {
+install_packages() (
+    # Stages run side by side, and apt does not wait for its lock.
+    exec 9<.ci/common.sh
+    flock 9
     as_root apt-get update -qq
-    as_root env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$@"
-}
+    as_root env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$@" 9<&-
+)
 
 # Each argument is PROGRAM:PACKAGE[,PACKAGE...]. Installs the Debian packages of the programs that are missing.
 need_programs() {

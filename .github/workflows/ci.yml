@@ -13,4 +13,4 @@ jobs:
   run:
     uses: ./.github/workflows/stages.yml
     with:
-      stages: '["lints", "tests", "thorough", "upgrades", "wheel"]'
+      stages: '["lints", "tests", "thorough", "upgrades", "stories"]'

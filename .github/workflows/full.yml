@@ -13,4 +13,4 @@ jobs:
   full:
     uses: ./.github/workflows/stages.yml
     with:
-      stages: '["simulator", "soak", "processes", "bare", "monitoring", "deployment", "packaging", "fuzz"]'
+      stages: '["simulator", "soak", "processes", "wheel", "bare", "monitoring", "deployment", "packaging", "fuzz"]'

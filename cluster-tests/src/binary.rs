@@ -68,7 +68,8 @@ pub fn release((version, commit): (&str, &str)) -> Option<PathBuf> {
             command.env("CARGO_BUILD_BUILD_DIR", stock::target_dir());
             command.env("CARGO_TARGET_DIR", source.join("target")).env("CARGO_INCREMENTAL", "0");
             // Optimizing would take longer than the tests with this binary.
-            for package in ["packmaster", "packmaster-pure", "packmaster-core"] {
+            for package in ["packmaster", "packmaster-pure", "packmaster-core", "packmaster-proto"]
+            {
                 for setting in ["opt-level=0", "debug=false"] {
                     command.arg(format!("--config=profile.dev.package.{package}.{setting}"));
                 }

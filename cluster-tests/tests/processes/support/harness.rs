@@ -104,9 +104,11 @@ fn sources(below: &Path, text: &mut String) {
 fn properties_md_lists_all_properties_and_mutants() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let table = fs::read_to_string(root.join("PROPERTIES.md")).expect("read PROPERTIES.md");
-    let lines = table.lines().skip_while(|line| !line.starts_with("| property |")).skip(2);
+    let lines = table
+        .lines()
+        .filter(|line| !line.starts_with("| property |") && !line.starts_with("| ---"));
     let rows: Vec<Vec<&str>> = lines
-        .take_while(|line| line.starts_with('|'))
+        .filter(|line| line.starts_with('|'))
         .map(|line| line.trim_matches('|').split('|').map(str::trim).collect())
         .collect();
     let names = |column: usize| -> BTreeSet<&str> {
