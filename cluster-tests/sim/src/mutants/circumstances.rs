@@ -58,9 +58,7 @@ pub fn options_for(mutant: Mutant) -> Options {
         M::SilentVoterHoldsAll => crowded(Crowding::LostVoter),
         M::OrphansGivenUp => crowded(Crowding::Orphans),
         M::OldFileReleasedEarly => crowded(Crowding::History),
-        M::RefusedBeforeLookup | M::FullSlaveTakes | M::FullDisksTakeCommits => {
-            Options::with_full_disks()
-        }
+        M::RefusedBeforeLookup | M::FullSlaveTakes => Options::with_full_disks(),
         M::SurvivalDenied | M::SuccessorDenied => {
             Options { faults: false, faults_ms: 4000, ..usual }
         }

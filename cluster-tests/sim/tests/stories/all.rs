@@ -50,6 +50,7 @@ pub fn story_for(mutant: Mutant) -> Option<Story> {
         M::LateMismatchTaken | M::LateCutTaken => forks::a_late_common_point_cuts_nothing,
         M::AppendWhileCutting => forks::nothing_is_appended_while_a_file_is_cut,
         M::AheadBelieved => forks::a_commit_that_counts_on_lost_transactions_conflicts,
+        M::FullDisksTakeCommits => full_disks::disks_that_stay_full_take_no_commits,
         M::ReserveNotSynced => full_disks::the_reserve_survives_a_power_failure,
         M::LocalToldElsewhere => local::a_commit_that_only_a_dead_master_has_is_not_acknowledged,
         M::HeldGoOnEarly | M::HeldStillAsks | M::LocalNeverCut => {

@@ -22,3 +22,15 @@ scenario!(
         cluster.commit(3);
     }
 );
+
+scenario!(
+    /// StatusIsTrue judges what the nodes say meanwhile.
+    #[seeds(2, may_miss = 0)]
+    fn disks_that_stay_full_take_no_commits(setup: &mut Setup) {
+        let cluster = setup.with_reserves().start_voters(3);
+        cluster.commit(3);
+        (0..3).for_each(|node| cluster.fill_disk(node));
+        cluster.pass(seconds(6));
+        (0..3).for_each(|node| cluster.free_disk(node));
+    }
+);
