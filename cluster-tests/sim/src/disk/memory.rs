@@ -42,6 +42,9 @@ impl FileLayer for MemoryCorruptionFile {
 
     fn on_read(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
         self.file.read_at(offset, buf)?;
+        if self.medium.lock().fails_read_back(self.file.name()) {
+            return Err(DiskError::Rot { name: self.file.name().to_owned(), offset });
+        }
         // The right bytes are read first: if that fails, no bytes can be wrong.
         if !self.medium.lock().take_wrong_place() {
             return Ok(());

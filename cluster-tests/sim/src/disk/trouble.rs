@@ -26,6 +26,8 @@ pub enum BuildDefect {
     FlippedBit,
     /// The change keeps the checksum. It stands for all that only a second build can show, such as a bug.
     Hidden,
+    /// It changes on the disk, so the check of its block fails when it is read back.
+    OnDisk,
 }
 /// Of 1,000 reads that do not wait for the disk, this many find that the data is not in the page cache.
 const NOT_CACHED_PERMILLE: u64 = 100;
@@ -137,18 +139,27 @@ impl DiskState {
         if self.troubles.spoils == 0 || !is_base {
             return None;
         }
-        self.troubles.spoils -= 1;
-        self.troubles.has_spoilt = true;
         let mut spoilt = data.to_vec();
         let (bit, at) = (self.troubles.dice.below(8), self.troubles.dice.index(8));
         match self.troubles.build_defect {
             BuildDefect::FlippedBit => spoilt[FIRST_DATA + at] ^= 1 << bit,
+            BuildDefect::OnDisk => return None,
             BuildDefect::Hidden => {
                 let bytes = spoilt[FIRST_DATA + at / 2..].iter_mut();
                 bytes.zip(CRC32C_POLYNOMIAL).for_each(|(byte, change)| *byte ^= change);
             }
         }
+        self.troubles.spoils -= 1;
+        self.troubles.has_spoilt = true;
         Some(spoilt)
+    }
+
+    pub(super) fn fails_read_back(&mut self, name: &str) -> bool {
+        let fails = self.troubles.spoils > 0
+            && self.troubles.build_defect == BuildDefect::OnDisk
+            && name.starts_with("building");
+        self.troubles.spoils -= u32::from(fails);
+        fails
     }
 
     pub fn set_room(&mut self, room: FreeSpace) {

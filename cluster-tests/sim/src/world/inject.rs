@@ -492,7 +492,7 @@ impl World {
         request
     }
 
-    /// The node's next bases get one of the two defects.
+    /// The node's next bases change in its memory, in one of two ways.
     pub(super) fn spoil_builds(&mut self, node: usize, builds: u32) {
         let defect = if self.order.is_multiple_of(2) {
             BuildDefect::FlippedBit

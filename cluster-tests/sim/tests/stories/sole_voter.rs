@@ -41,15 +41,18 @@ scenario!(
     #[seeds(3, may_miss = 0)]
     fn a_sole_voter_discards_its_wrong_base(setup: &mut Setup) {
         let cluster = setup.start_voter_and_learner();
-        cluster.spoil_next_build(VOTER, BuildDefect::FlippedBit);
-        cluster.start_pack();
-        cluster.pass(seconds(3));
-        cluster.require(
-            cluster.generation() == 1,
-            "violated GenerationEquivalent: a wrong base is elected",
-        );
-        cluster.commit(2);
-        require_problem_until_next_pack(cluster, VOTER);
+        for defect in [BuildDefect::FlippedBit, BuildDefect::OnDisk] {
+            let generation = cluster.generation();
+            cluster.spoil_next_build(VOTER, defect);
+            cluster.start_pack();
+            cluster.pass(seconds(3));
+            cluster.require(
+                cluster.generation() == generation,
+                "violated GenerationEquivalent: a wrong base is elected",
+            );
+            cluster.commit(2);
+            require_problem_until_next_pack(cluster, VOTER);
+        }
     }
 );
 
@@ -57,7 +60,7 @@ scenario!(
     #[seeds(3, may_miss = 0)]
     fn the_status_tells_of_a_learners_other_base(setup: &mut Setup) {
         let cluster = setup.start_voter_and_learner();
-        for defect in [BuildDefect::Hidden, BuildDefect::FlippedBit] {
+        for defect in [BuildDefect::Hidden, BuildDefect::FlippedBit, BuildDefect::OnDisk] {
             cluster.spoil_next_build(LEARNER, defect);
             cluster.pack();
             cluster.wait_for_equal_files();

@@ -73,7 +73,10 @@ pub enum BaseStepOutcome {
     /// The build has read a damaged block of this node's file. It can begin again after the repair.
     Damaged(JobError),
     /// The base differed from its source, and the job has removed it.
-    Wrong,
+    Wrong {
+        /// The disk has returned other bytes than were written, so a fetched base would fare no better.
+        is_fault_of_disk: bool,
+    },
     /// `lister`: if the base was fetched, the node that has sent the list of its blocks.
     Failed {
         why: BaseDefect,
@@ -142,7 +145,12 @@ impl NewBaseStage {
                     built,
                 })
             }
-            (NewBaseStage::Building { .. }, Err(JobError::BuildsDiffer)) => BaseStepOutcome::Wrong,
+            (NewBaseStage::Building { .. }, Err(JobError::BuildsDiffer)) => {
+                BaseStepOutcome::Wrong { is_fault_of_disk: false }
+            }
+            (NewBaseStage::Building { .. }, Err(error)) if is_output_corrupt(&error) => {
+                BaseStepOutcome::Wrong { is_fault_of_disk: true }
+            }
             (NewBaseStage::Building { .. }, Err(error)) if done.has_hit_damaged_block => {
                 BaseStepOutcome::Damaged(error)
             }
@@ -262,7 +270,7 @@ impl BaseDefect {
             BaseDefect::Job(
                 JobError::Disk(DiskError::Io { verb, name, source })
                 | JobError::Shelf(ShelfError::Io(DiskError::Io { verb, name, source })),
-            ) if name.rsplit('/').next().is_some_and(super::is_building) => Some((verb, source)),
+            ) if is_output_file(name) => Some((verb, source)),
             _ => None,
         }
     }
@@ -275,6 +283,18 @@ impl BaseDefect {
             }
             None => self.to_string(),
         }
+    }
+}
+
+fn is_output_file(path: &str) -> bool {
+    path.rsplit('/').next().is_some_and(super::is_building)
+}
+
+fn is_output_corrupt(error: &JobError) -> bool {
+    match error {
+        JobError::Disk(DiskError::Rot { name, .. })
+        | JobError::Shelf(ShelfError::Io(DiskError::Rot { name, .. })) => is_output_file(name),
+        _ => false,
     }
 }
 

@@ -201,7 +201,7 @@ impl GenerationHandler {
                 self.pack.start_phase(cx.now);
                 BuildState::Following { proposed: RetryTimer::default() }
             }
-            BaseStepOutcome::Wrong => {
+            BaseStepOutcome::Wrong { .. } => {
                 self.discarded_bases.on_differs_from_source(cx.file.generation().next(), cx);
                 let why = JobError::BuildsDiffer.to_string();
                 if is_restore {

@@ -21,7 +21,7 @@ use crate::node::state::{
     Context, DiskTaskPurpose, Event, GenerationJob, NextGenerationFile, RebasedFile, jobs,
     local_file, members, rechain_onto,
 };
-use crate::pack::{Job, JobOutcome, JobResult};
+use crate::pack::{Job, JobError, JobOutcome, JobResult};
 use crate::policy::retry_pause::RetryPause;
 use crate::shelf::Shelf;
 use crate::storage::task::DiskTask;
@@ -341,9 +341,14 @@ impl GenerationHandler {
             BaseStepOutcome::Open { shelf, removed_oids } => {
                 self.rechain_tail_onto_base(*shelf, record, removed_oids, cx)
             }
-            BaseStepOutcome::Wrong => {
+            BaseStepOutcome::Wrong { is_fault_of_disk } => {
                 self.discarded_bases.on_differs_from_source(record.number, cx);
-                self.start_base_fetch(record, cx);
+                if is_fault_of_disk {
+                    self.on_rebase_output_failed();
+                    self.fail_rebase_attempt(JobError::BuildsDiffer.to_string(), cx);
+                } else {
+                    self.start_base_fetch(record, cx);
+                }
             }
             BaseStepOutcome::Damaged(error) => self.on_own_file_unreadable(error.to_string(), cx),
             BaseStepOutcome::Failed { why, lister } => {
