@@ -96,7 +96,6 @@ messages!(
     control::SpaceReport,
     control::TailLost,
     control::LostEnd,
-    control::DiscardedBase,
     proxy::LinkMessage,
     proxy::Load,
     control::ArchiveDirectory,

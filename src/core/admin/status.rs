@@ -36,7 +36,8 @@ use super::{advice, non_empty, problems, rfc3339, to_hex};
 use crate::control::Role;
 use crate::policy::disk_space;
 use crate::policy::eligible::undrained;
-use crate::types::NodeId;
+use crate::storage::task::disputed_base_name;
+use crate::types::{Generation, NodeId};
 
 /// Version of the JSON's layout.
 const STATUS_JSON_VERSION: u32 = 1;
@@ -285,14 +286,20 @@ fn differing_base_message(view: &ClusterView, member: &Member) -> Option<String>
         ));
     }
     let discarded = view.beat(NodeId(member.id))?.report().discarded_base?;
-    let finding = if discarded.matches_source {
-        "a different file than the voters, and now uses theirs. If there was only one voter, either file may be the \
-         wrong one: follow \"A pack builds a wrong file\" in guides/trouble.md before the next pack"
+    let generation = Generation(discarded.generation);
+    Some(if discarded.is_disputed {
+        format!(
+            "for generation {generation} it built another file than the cluster uses, and keeps it as {}. If there \
+             was only one voter, the cluster's file may be the wrong one: compare them as in \"A pack builds a wrong \
+             file\" in guides/trouble.md",
+            disputed_base_name(generation)
+        )
     } else {
-        "a file that differed from its source, and discarded it, so no data has changed: check or replace its disk \
-         and memory, and then pack again"
-    };
-    Some(format!("for generation {} it built {finding}", discarded.generation))
+        format!(
+            "for generation {generation} it built a wrong file, and discarded it, so no data has changed: check or \
+             replace its disk and memory, and then pack again"
+        )
+    })
 }
 
 fn anomalies_about_node(view: &ClusterView, id: NodeId) -> Vec<NodeAnomalyStatus> {

@@ -43,6 +43,11 @@ pub fn upload_name(id: u64) -> String {
     format!("upload-{id:016x}")
 }
 
+/// The name under which a node keeps its own base, if another one was elected that may be wrong.
+pub(crate) fn disputed_base_name(generation: Generation) -> String {
+    format!("disputed-{generation}.durus")
+}
+
 /// The name of the file that records a loss of data that this node may have acknowledged (see `loss`). While it
 /// exists, the node neither votes nor acknowledges. It is written before the damaged bytes are cut off.
 pub const RECOVERING: &str = "recovering";

@@ -66,7 +66,7 @@ pub fn story_for(mutant: Mutant) -> Option<Story> {
         M::RaftSendsEarly => losses::a_raft_entry_is_not_acknowledged_before_it_is_durable,
         M::LeadsBeforeTermStored => sole_voter::a_sole_voter_dies_before_its_term_is_stored,
         M::BaseUnchecked => sole_voter::a_sole_voter_discards_its_wrong_base,
-        M::WrongBaseForgotten => sole_voter::the_status_tells_of_a_learners_other_base,
+        M::WrongBaseForgotten => sole_voter::the_status_tells_of_a_learners_wrong_base,
         M::WrongBuilderStays => packs::a_master_that_finds_its_base_wrong_hands_over,
         M::AllTakesCommitsWithMost => status::durability_all_takes_no_commits_without_a_voter,
         M::NeededVoterLeaves => members::a_needed_voter_stays_until_the_absent_one_is_removed,

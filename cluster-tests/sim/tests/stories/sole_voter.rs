@@ -58,14 +58,35 @@ scenario!(
 
 scenario!(
     #[seeds(3, may_miss = 0)]
-    fn the_status_tells_of_a_learners_other_base(setup: &mut Setup) {
+    fn the_status_tells_of_a_learners_wrong_base(setup: &mut Setup) {
         let cluster = setup.start_voter_and_learner();
-        for defect in [BuildDefect::Hidden, BuildDefect::FlippedBit, BuildDefect::OnDisk] {
+        for defect in [BuildDefect::FlippedBit, BuildDefect::OnDisk] {
             cluster.spoil_next_build(LEARNER, defect);
             cluster.pack();
             cluster.wait_for_equal_files();
             cluster.pass(seconds(2));
             require_problem_until_next_pack(cluster, LEARNER);
         }
+    }
+);
+
+scenario!(
+    /// No node can know which of the two bases is right, and later packs say nothing about that.
+    #[seeds(3, may_miss = 0)]
+    fn a_learner_keeps_a_disputed_base_until_it_is_taken_away(setup: &mut Setup) {
+        let cluster = setup.start_voter_and_learner();
+        let is_told =
+            |cluster: &Scenario| cluster.has_problem(VOTER, "pack_result_differs", LEARNER);
+        cluster.spoil_next_build(LEARNER, BuildDefect::Hidden);
+        for _ in 0..3 {
+            cluster.pack();
+            cluster.wait_for_equal_files();
+            cluster.power_off_for(LEARNER, millis(10));
+            cluster.pass(seconds(3));
+            cluster.require(is_told(cluster), "violated WrongBaseIsTold: the dispute is forgotten");
+        }
+        cluster.remove_file(LEARNER, "disputed-2.durus");
+        cluster.pass(seconds(2));
+        cluster.require(!is_told(cluster), "violated WrongBaseIsTold: the problem does not end");
     }
 );

@@ -168,7 +168,10 @@ fn disk_or_certificate_advice(
     if let Some(why) = node.failing.clone() {
         return Some(Advice::LookAtDisk { at, why });
     }
-    if let Some(why) = node.odd_build.clone() {
+    // A wrong base that was elected has a valid chain, so a verification would only reassure.
+    let discarded = view.beat(NodeId(node.id)).and_then(|beat| beat.report().discarded_base);
+    let is_disputed = discarded.is_some_and(|base| base.is_disputed);
+    if let Some(why) = node.odd_build.clone().filter(|_| !is_disputed) {
         return Some(Advice::VerifyFile { at, why });
     }
     if let Some(bad) = node.rot.unrepaired.first() {

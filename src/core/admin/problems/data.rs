@@ -28,17 +28,29 @@ pub(super) fn find_unrecreatable_files(facts: &Facts<'_>) -> Vec<Finding> {
 }
 
 pub(super) fn find_differing_pack_results(facts: &Facts<'_>) -> Vec<Finding> {
-    findings_per_member(facts, |node| {
-        node.odd_build.as_ref()?;
+    let finding = |node: &NodeStatus| {
+        let (name, why) = (&node.name, node.odd_build.as_ref()?);
         let discarded =
             facts.view.beat(NodeId(node.id)).and_then(|beat| beat.report().discarded_base);
-        let text = if discarded.is_some_and(|base| !base.matches_source) {
-            "has built a wrong file in its last pack, and has discarded it"
+        let finding = if discarded.is_some_and(|base| base.is_disputed) {
+            Finding::new(
+                format!(
+                    "A pack may have changed objects: {name} has built a different file than the cluster uses."
+                ),
+                ctl(
+                    "generations",
+                    format!("shows the cut at which to compare the files of {name}: {why}"),
+                ),
+            )
         } else {
-            "has built a different file than the other nodes in its last pack"
+            Finding::new(
+                format!("{name} has built a wrong file in its last pack."),
+                facts.advice_about(name),
+            )
         };
-        Some(text.to_owned())
-    })
+        Some(finding.about(name))
+    };
+    facts.status.nodes.iter().filter_map(finding).collect()
 }
 
 pub(super) fn find_lost_transactions(facts: &Facts<'_>) -> Vec<Finding> {

@@ -278,7 +278,7 @@ impl GenerationHandler {
     pub fn fill_node_report(&self, report: &mut NodeReport, cx: &Context) {
         report.rebase = self.last_rebase_summary.clone().unwrap_or_default();
         report.rebases = Some(self.rebase_stats.report(cx.now));
-        report.discarded_base = self.discarded_bases.newest();
+        report.discarded_base = self.discarded_bases.report(cx);
         self.old_files.fill_node_report(report);
     }
 }

@@ -202,7 +202,7 @@ impl GenerationHandler {
                 BuildState::Following { proposed: RetryTimer::default() }
             }
             BaseStepOutcome::Wrong { .. } => {
-                self.discarded_bases.on_differs_from_source(cx.file.generation().next(), cx);
+                self.discarded_bases.on_wrong_base(cx.file.generation().next(), cx);
                 let why = JobError::BuildsDiffer.to_string();
                 if is_restore {
                     self.pack.why_cannot_build_restore = Some(why);
@@ -500,7 +500,7 @@ impl GenerationHandler {
         self.pack.own_base = Some(mine);
         if pack.built_bases.get(&cx.setup.id) == Some(&mine) {
             if pack.agreed_base() == Some(mine) {
-                self.discarded_bases.clear(cx);
+                self.discarded_bases.forget_wrong_bases(cx);
                 let base = NewBaseStage::rename_agreed_base(file, built, pack.generation, cx);
                 self.pack.build_state = BuildState::making(base);
                 return;

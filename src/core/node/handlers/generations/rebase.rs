@@ -324,8 +324,7 @@ impl GenerationHandler {
                 if built.base_hash != record.base_hash {
                     slog::crit!(cx.log, "rebase: our build differs from the agreed base, because of a faulty disk or a \
                         bug; the agreed base is fetched"; "ours" => %built.base_hash, "agreed" => %record.base_hash);
-                    local_file::remove_files(vec![file], cx);
-                    self.discarded_bases.on_differs_from_elected(record.number, cx);
+                    self.discarded_bases.on_differs_from_elected(file, record.number, cx);
                     return self.start_base_fetch(record, cx);
                 }
                 self.discarded_bases.on_right_rebase(record.number, cx);
@@ -342,7 +341,7 @@ impl GenerationHandler {
                 self.rechain_tail_onto_base(*shelf, record, removed_oids, cx)
             }
             BaseStepOutcome::Wrong { is_fault_of_disk } => {
-                self.discarded_bases.on_differs_from_source(record.number, cx);
+                self.discarded_bases.on_wrong_base(record.number, cx);
                 if is_fault_of_disk {
                     self.on_rebase_output_failed();
                     self.fail_rebase_attempt(JobError::BuildsDiffer.to_string(), cx);
