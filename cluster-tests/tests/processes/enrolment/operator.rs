@@ -35,7 +35,11 @@ enum Act {
     },
     ReadStatusOn(usize),
     InviteAgain(usize),
-    Run(String),
+    /// Without a host, the line runs where the status was read.
+    Run {
+        host: Option<usize>,
+        line: String,
+    },
 }
 
 fn is_all_well(status: &Status) -> bool {
@@ -66,7 +70,7 @@ impl Site {
                 Act::Start { host, .. } if !self.has_directory(host) => self.invite_again(host),
                 Act::Start { host, line } => self.run_start_line(host, &line),
                 Act::InviteAgain(host) => self.invite_again(host),
-                Act::Run(line) => _ = self.hosts.type_in(asked, &line),
+                Act::Run { host, line } => _ = self.hosts.type_in(host.unwrap_or(asked), &line),
             }
             if was_serving {
                 self.wait_for_serving_host();
@@ -107,8 +111,10 @@ impl Site {
     /// None if the command only shows something, or is meant for a member that is gone for good.
     fn interpret(&self, step: &NextStep) -> Option<Act> {
         let line = step.command.clone();
-        let host =
-            (0..APP).find(|host| step.host == Some(self.hosts.net.address(*host).to_string()));
+        // As in "192.0.2.1" or "the host of n1 (192.0.2.1)".
+        let words = Vec::from_iter(step.host.iter().flat_map(|text| text.split(['(', ')'])));
+        let host = (0..APP)
+            .find(|host| words.contains(&self.hosts.net.address(*host).to_string().as_str()));
         match Vec::from_iter(line.split(' '))[..] {
             _ if line.contains("packmaster node --config") => {
                 Some(Act::Start { host: host?, line })
@@ -120,7 +126,7 @@ impl Site {
                 self.names.iter().position(|own| own == name).map(Act::InviteAgain)
             }
             [_, "ctl", "member", "replace", ..] | [_, "ctl", "resume" | "drain" | "config", ..] => {
-                Some(Act::Run(line))
+                Some(Act::Run { host, line })
             }
             _ => None,
         }
