@@ -8,7 +8,8 @@
 //! Only one file can exceed the space: the newest, while a member that answers is still in its generation. That member
 //! is usually about to follow, and need not fetch the whole database because it is a little slower than the others.
 //!
-//! The files with the state before a recent restore stay beside all these (`way_back`).
+//! The files with the state before a recent restore stay beside all these (`way_back`). So do the two that an
+//! administrator needs to judge a disputed base: its source, and the elected file.
 //!
 //! When the disk is short of space, kept files are *released* by class, and the oldest of a class first: those that are
 //! kept by number or age, then those that members need, and last those for the archive and from before a restore. A
@@ -57,6 +58,8 @@ pub struct RetentionInputs<'a> {
     /// Ages are measured up to this time, which is earlier than the present while the clock is suspect.
     pub wall_us_for_ages: u64,
     pub pre_restore_files: &'a [PreRestoreFiles],
+    /// The generation for which this node has built and kept another base than the elected one.
+    pub disputed_generation: Option<u64>,
 }
 
 /// Why a file of an older generation is kept.
@@ -113,6 +116,12 @@ pub fn why_kept(
         };
         if why[nth].is_some() {
             bytes = bytes_if_kept;
+        }
+        if rules
+            .disputed_generation
+            .is_some_and(|of| of == file.generation || of == file.generation + 1)
+        {
+            why[nth] = Some(KeepReason::Needed(vec!["the disputed file".into()]));
         }
         let way_back =
             rules.pre_restore_files.iter().rfind(|way| way.generations.contains(&file.generation));
@@ -190,6 +199,7 @@ mod tests {
         };
         let members: Vec<_> = members.iter().map(other).collect();
         let rules = RetentionInputs {
+            disputed_generation: None,
             settings: &settings,
             keep_count_from_config: 1,
             members: &members,
@@ -225,6 +235,7 @@ mod tests {
         let texts = [("keep.age", "3days"), ("keep.bytes", "25")];
         let texts = texts.map(|(name, text)| (name.to_owned(), text.to_owned()));
         let rules = RetentionInputs {
+            disputed_generation: None,
             settings: &Settings::from_texts(&texts.into()),
             keep_count_from_config: 1,
             members: &[],
@@ -293,6 +304,7 @@ mod tests {
         let texts = texts.map(|(name, text)| (name.to_owned(), text.to_owned()));
         let settings = Settings::from_texts(&texts.into_iter().collect());
         let rules = RetentionInputs {
+            disputed_generation: None,
             settings: &settings,
             keep_count_from_config: 1,
             members: &[],

@@ -85,6 +85,11 @@ scenario!(
             cluster.pass(seconds(3));
             cluster.require(is_told(cluster), "violated WrongBaseIsTold: the dispute is forgotten");
         }
+        let kept = Vec::from_iter(cluster.ledger().seals_on(LEARNER).unwrap().into_values());
+        cluster.require(
+            kept.contains(&1) && kept.contains(&2),
+            "violated WrongBaseIsTold: the files to compare are gone",
+        );
         cluster.remove_file(LEARNER, "disputed-2.durus");
         cluster.pass(seconds(2));
         cluster.require(!is_told(cluster), "violated WrongBaseIsTold: the problem does not end");

@@ -234,6 +234,11 @@ fn why_files_are_kept(
         now_wall_us: view.now_wall_us,
         wall_us_for_ages: trusted_time_for_file_ages_us(view, beat),
         pre_restore_files: &pre_restore_files_to_keep(view, beat),
+        disputed_generation: beat
+            .report()
+            .discarded_base
+            .filter(|base| base.is_disputed)
+            .map(|base| base.generation),
     };
     why_kept(files, &rules)
 }

@@ -99,7 +99,7 @@ impl DiscardedBases {
         }
     }
 
-    fn still_disputed(&self, cx: &Context) -> Option<Generation> {
+    pub fn still_disputed(&self, cx: &Context) -> Option<Generation> {
         self.disputed.filter(|generation| {
             cx.setup.disk.exists(&disputed_base_name(*generation)).unwrap_or(true)
         })

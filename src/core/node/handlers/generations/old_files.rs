@@ -23,6 +23,8 @@ pub struct OldFiles {
     directory_scan_timer: RetryTimer,
     /// At the last search this node had the current file, and was fetching nothing.
     was_settled: bool,
+    /// The generation of which the directory then had a disputed base.
+    disputed_generation: Option<Generation>,
     /// Oldest first.
     pub(super) files: Vec<RetainedFile>,
     pub(super) space_being_freed: PendingSpace,
@@ -89,6 +91,7 @@ impl OldFiles {
             now_wall_us: cx.now.wall_us,
             wall_us_for_ages: cx.clock.wall_us_for_ages(),
             pre_restore_files: &way_back::kept_pre_restore_files(cx),
+            disputed_generation: self.disputed_generation.map(|generation| generation.0),
         };
         let size = |(generation, _, bytes): (Generation, _, _)| OldGenerationSize {
             generation: generation.0,
@@ -173,6 +176,7 @@ impl GenerationHandler {
             remove_pack_leftovers(&mut names, cx);
         }
         self.refresh_old_file_list(&names, cx);
+        self.old_files.disputed_generation = self.discarded_bases.still_disputed(cx);
         self.old_files.classify_for_retention(cx);
         if settled && cx.control.restoring().is_none() {
             let gone = Vec::from_iter(self.old_files.files.extract_if(.., |file| !file.is_kept));
