@@ -289,15 +289,15 @@ fn differing_base_message(view: &ClusterView, member: &Member) -> Option<String>
     let generation = Generation(discarded.generation);
     Some(if discarded.is_disputed {
         format!(
-            "for generation {generation} it built another file than the cluster uses, and keeps it as {}. If there \
-             was only one voter, the cluster's file may be the wrong one: compare them as in \"A pack builds a wrong \
-             file\" in guides/trouble.md",
+            "for generation {generation} it built a different file than the cluster uses, and keeps it as {}. If \
+             there was only one voter, the cluster's file may be the wrong one: compare them as in \"A pack builds a \
+             wrong file\" in guides/trouble.md",
             disputed_base_name(generation)
         )
     } else {
         format!(
-            "for generation {generation} it built a wrong file, and discarded it, so no data has changed: check or \
-             replace its disk and memory, and then pack again"
+            "for generation {generation} it built a wrong file, and discarded it, so no data has changed. Test its \
+             memory and its disk even if its present file is intact, and then pack again"
         )
     })
 }

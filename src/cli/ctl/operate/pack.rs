@@ -232,6 +232,9 @@ impl PackProgressWatcher {
         );
         let waited = waited_ms.map(milliseconds);
         text.extend(waited.map(|waited| format!("\nclients waited {waited} for the switch")));
+        for problem in now.problems.iter().filter(|problem| problem.code == "pack_result_differs") {
+            text += &format!("\nwarning: {} See `packmaster status`.", problem.text);
+        }
         let json = serde_json::json!({
             "outcome": "done", "message": text, "generation": generation, "epoch": now.epoch,
             "file_bytes_before": old, "file_bytes": new, "clients_waited_ms": waited_ms, "how": how
@@ -400,6 +403,17 @@ mod tests {
             "generation 2 is current (epoch 8): the data file was 3.0 KiB and is now 1.5 KiB\n\
              clients waited 12.0 ms for the switch"
         );
+    }
+
+    #[test]
+    fn wait_warns_of_a_node_that_has_built_a_wrong_file() {
+        let mut opened = with_decision(view(2, 8, 13), "opened", 12_000);
+        opened
+            .state
+            .odd_builds
+            .push(packmaster_proto::control::OddBuild { node: 1, ..Default::default() });
+        let answer = wait(vec![view(1, 7, 10), packing(11), opened]).unwrap();
+        assert!(answer.text.contains("warning: n1 has built a wrong file"), "{}", answer.text);
     }
 
     fn empty() -> ClusterView {

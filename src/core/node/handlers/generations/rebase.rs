@@ -322,8 +322,9 @@ impl GenerationHandler {
         match step(base_stage, &record, cx) {
             BaseStepOutcome::Pending(NewBaseStage::Built { file, built }) => {
                 if built.base_hash != record.base_hash {
-                    slog::crit!(cx.log, "rebase: our build differs from the agreed base, because of a faulty disk or a \
-                        bug; the agreed base is fetched"; "ours" => %built.base_hash, "agreed" => %record.base_hash);
+                    slog::crit!(cx.log, "rebase: our build differs from the agreed base, which is fetched. The memory \
+                        or disk of this node or of its builder is faulty: see `packmaster status`";
+                        "ours" => %built.base_hash, "agreed" => %record.base_hash);
                     self.discarded_bases.on_differs_from_elected(file, record.number, cx);
                     return self.start_base_fetch(record, cx);
                 }
