@@ -45,6 +45,6 @@ fn a_witness_or_a_voter_beside_it_returns_after_disks_were_replaced(length: Leng
 fn a_disk_is_lost_beside_a_witness_under_each_durability(length: Length) {
     for durability in ["all", "majority", "local"] {
         let wanted = ["master's disk lost beside a witness", "disk reset beside a witness"];
-        length.all_happen(&Options::with_disk_lost_beside_witness(durability), SEEDS, &wanted);
+        length.all_happen(&Options::with_disk_lost_beside_witness(durability), 3 * SEEDS, &wanted);
     }
 }
