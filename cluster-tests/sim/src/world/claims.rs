@@ -31,7 +31,7 @@ pub(super) struct ClaimChecker {
     last_commit_us: Option<u64>,
     /// The epochs whose acknowledged commits a later epoch may overwrite: durability was `local` in them.
     pub(super) lossy_epochs: BTreeSet<u64>,
-    /// An administrator has discarded the end of the history, or has reset all disks.
+    /// The end of such an epoch was cut off, or an administrator has accepted a loss or has reset all disks.
     has_discarded: bool,
     /// A reset of all disks has undone a change of the members, and the proxies have not been told to accept that.
     pub(super) has_lost_members: bool,
@@ -165,6 +165,13 @@ impl World {
             let cannot_know = host.damage_unseen && host.medium.lock().is_current_rotten();
             cannot_know || self.ledger.still_has_commit(node, seq, &tag)
         })
+    }
+
+    /// The ledger never sees a transaction that one batch of disk tasks appends and cuts off again.
+    pub(super) fn note_cut_back(&mut self, node: usize) {
+        let epoch = self.ledger.current(node).map(|(_, tip)| self.ledger.txs[&tip].epoch);
+        self.claims.has_discarded |=
+            epoch.is_some_and(|epoch| self.claims.lossy_epochs.contains(&epoch));
     }
 
     fn has_lost_commits(&self) -> bool {

@@ -60,6 +60,9 @@ impl World {
         let tasks = std::mem::replace(&mut process.tasks, later);
         let disk = self.hosts[node].disk.clone().expect("a running node has a disk");
         self.light_fuse(node);
+        if tasks.iter().any(|(_, task)| matches!(task, DiskTask::CutBack { .. })) {
+            self.note_cut_back(node);
+        }
         let repairs = tasks.iter().filter(|(_, task)| matches!(task, DiskTask::Mend(_))).count();
         if repairs > 0 {
             World::add(&mut self.sometimes, "damage repaired while running", repairs as u64);
