@@ -28,6 +28,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::node::{Action, Core, Input, PollTiming};
 use crate::replay_log::{self, ReplayLog};
+use crate::storage::crc;
 use crate::types::Now;
 
 const MAGIC: &[u8; 8] = b"PMFLIGHT";
@@ -189,9 +190,7 @@ impl Recorder {
 
 /// The file that consists of these parts of a recording. This copies them, so it is not for the core's thread.
 pub fn assemble_file(parts: &[Bytes]) -> Vec<u8> {
-    let mut file = parts.concat();
-    file.extend(crc32c::crc32c(&file).to_be_bytes());
-    file
+    crc::with_checksum(parts.concat())
 }
 
 fn begin_frame(tape: &mut ReplayLog) -> usize {

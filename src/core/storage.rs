@@ -24,7 +24,7 @@ pub(crate) mod again;
 pub mod block_repair;
 mod block_table;
 pub mod checked;
-pub(crate) mod crc;
+pub mod crc;
 pub mod disk_space;
 pub mod file_check;
 pub mod layer;

@@ -26,6 +26,8 @@
 //! A valid record after one that is valid in neither copy is corruption as well. The header has its own CRC, so that a
 //! record with a damaged length is not taken for one that is longer than the file.
 
+use crate::storage::crc;
+
 const MAGIC: &[u8; 8] = b"PMRAFT1\n";
 /// Length of the file header in bytes.
 pub const FILE_HEADER_BYTES: usize = 20;
@@ -41,19 +43,13 @@ pub struct UnreadableRecord {
 }
 
 pub(crate) fn encode_file_header(generation: u64) -> Vec<u8> {
-    let mut bytes = MAGIC.to_vec();
-    bytes.extend(generation.to_be_bytes());
-    let crc = crc32c::crc32c(&bytes);
-    bytes.extend(crc.to_be_bytes());
-    bytes
+    crc::with_checksum([*MAGIC, generation.to_be_bytes()].concat())
 }
 
 /// The generation in a file's header; None if the header is incomplete or invalid.
 pub fn parse_header_generation(file: &[u8]) -> Option<u64> {
-    let header = file.get(..FILE_HEADER_BYTES)?;
-    let (covered, crc) = header.split_at(16);
-    let good = covered.starts_with(MAGIC) && crc32c::crc32c(covered) == u32_at(crc, 0);
-    good.then(|| u64_at(covered, 8))
+    let header = crc::strip_checksum(file.get(..FILE_HEADER_BYTES)?)?;
+    header.starts_with(MAGIC).then(|| u64_at(header, 8))
 }
 
 /// Encodes a record with its header. `payload` is at most 4 GiB - 1 byte; records are far smaller.
@@ -64,8 +60,7 @@ pub fn encode_record(generation: u64, seq: u64, payload: &[u8]) -> Vec<u8> {
     bytes.extend(generation.to_be_bytes());
     bytes.extend(seq.to_be_bytes());
     bytes.extend(crc32c::crc32c(payload).to_be_bytes());
-    let crc = crc32c::crc32c(&bytes);
-    bytes.extend(crc.to_be_bytes());
+    bytes = crc::with_checksum(bytes);
     bytes.extend(payload);
     bytes
 }
@@ -100,7 +95,7 @@ fn record_at(file: &[u8], offset: usize, generation: u64) -> RecordAtOffset<'_> 
     let Some((header, rest)) = rest.split_at_checked(RECORD_HEADER) else {
         return RecordAtOffset::Incomplete;
     };
-    if crc32c::crc32c(&header[..24]) != u32_at(header, 24) || u64_at(header, 4) != generation {
+    if crc::strip_checksum(header).is_none() || u64_at(header, 4) != generation {
         return RecordAtOffset::Bad;
     }
     let length = u32_at(header, 0) as usize;

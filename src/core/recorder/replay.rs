@@ -8,6 +8,7 @@ use slog::Logger;
 use super::{MAGIC, PANICKED_STEP_CHECKSUM, RecordingHeader, describe};
 use crate::node::{Core, Input, PollTiming};
 use crate::replay_log::{self, DivergencePanic};
+use crate::storage::crc;
 use crate::types::Now;
 
 /// Why a file cannot be replayed.
@@ -86,11 +87,9 @@ impl Recording {
         if !file.starts_with(MAGIC) {
             return Err(ReplayError::Foreign);
         }
-        if file.split_off(file.len() - 4).get_u32() != crc32c::crc32c(&file)
-            || file.len() < MAGIC.len()
-        {
-            return Err(ReplayError::Damaged);
-        }
+        let content = crc::strip_checksum(&file).filter(|content| content.len() >= MAGIC.len());
+        let len = content.ok_or(ReplayError::Damaged)?.len();
+        file.truncate(len);
         file.advance(MAGIC.len());
         let head = replay_log::decode_next(&mut take_frame(&mut file)?)?;
         let mut segments = Vec::new();

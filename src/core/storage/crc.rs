@@ -1,16 +1,16 @@
-//! CRC32C of the blocks of data files.
+//! CRC32C of the blocks of data files, and at the end of small files and headers.
 //!
 //! Every read of a data file computes it for at least 4 KiB. The crate `crc-fast` does that with carry-less
 //! multiplication, where the processor has it. The values are those of the crate `crc32c`, which the small files use.
 
 use crc_fast::{CrcAlgorithm, Digest};
 
-pub fn of(bytes: &[u8]) -> u32 {
+pub(crate) fn of(bytes: &[u8]) -> u32 {
     crc_fast::crc32_iscsi(bytes)
 }
 
 /// Extends the checksum `sum` by `bytes`. The checksum of no bytes is 0.
-pub fn extend_checksum(sum: u32, bytes: &[u8]) -> u32 {
+pub(crate) fn extend_checksum(sum: u32, bytes: &[u8]) -> u32 {
     if bytes.is_empty() {
         return sum;
     }
@@ -23,7 +23,7 @@ pub fn extend_checksum(sum: u32, bytes: &[u8]) -> u32 {
 }
 
 /// The checksum of bytes that come in many short pieces.
-pub struct RunningChecksum(Digest);
+pub(crate) struct RunningChecksum(Digest);
 
 impl RunningChecksum {
     pub fn new() -> RunningChecksum {

@@ -96,7 +96,7 @@ fn encode(of: DataFileIdentity, sums: &[u32]) -> Vec<u8> {
     bytes.extend_from_slice(&of.generation.0.to_be_bytes());
     bytes.extend_from_slice(&of.base_hash.0);
     bytes.extend_from_slice(&(sums.len() as u64).to_be_bytes());
-    bytes.extend_from_slice(&crc32c::crc32c(&bytes).to_be_bytes());
+    bytes = crc::with_checksum(bytes);
     for (number, chunk) in (0_u64..).zip(sums.chunks(CHUNK)) {
         let begin = bytes.len();
         bytes.extend(chunk.iter().flat_map(|sum| sum.to_be_bytes()));

@@ -4,6 +4,7 @@ use std::io::Read;
 use std::path::Path;
 
 use data_encoding::BASE32_DNSSEC;
+use packmaster_core::storage::crc;
 use packmaster_proto::entry::{Role, Token};
 use prost::Message;
 
@@ -26,8 +27,7 @@ pub(super) fn short_id(id: &str) -> Vec<u8> {
 }
 
 pub fn encode(token: &Token) -> String {
-    let mut bytes = token.encode_to_vec();
-    bytes.extend(crc32c::crc32c(&bytes).to_be_bytes());
+    let bytes = crc::with_checksum(token.encode_to_vec());
     format!("{TOKEN_PREFIX}{}", BASE32_DNSSEC.encode(&bytes))
 }
 
@@ -43,8 +43,7 @@ pub fn decode(text: &str) -> Result<Token> {
     for word in words.take(64) {
         letters += word;
         let Ok(bytes) = BASE32_DNSSEC.decode(letters.as_bytes()) else { continue };
-        if let Some((message, sum)) = bytes.split_last_chunk()
-            && crc32c::crc32c(message) == u32::from_be_bytes(*sum)
+        if let Some(message) = crc::strip_checksum(&bytes)
             && let Some(token) = Token::decode(message).ok().filter(has_valid_fields)
         {
             return Ok(token);

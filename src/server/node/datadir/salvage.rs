@@ -15,7 +15,7 @@ use packmaster_core::datadir::rescue::{self, RescueError, RescueNodeConfig};
 use packmaster_core::node::FIRST;
 use packmaster_core::shelf::Shelf;
 use packmaster_core::storage::task::{CURRENT, RECOVERING, generation_of};
-use packmaster_core::storage::{Disk, DiskError, table_file, whole};
+use packmaster_core::storage::{Disk, DiskError, crc, table_file, whole};
 use packmaster_core::types::{Generation, NodeId};
 use packmaster_proto::admin::SalvageDecision;
 use packmaster_proto::control::Rescue;
@@ -99,9 +99,7 @@ impl ChecksumFileBackup {
 
 /// Stores the decision durably, in place of an earlier one.
 pub fn store_decision(disk: &dyn Disk, decision: &SalvageDecision) -> Result<(), DiskError> {
-    let mut bytes = decision.encode_to_vec();
-    bytes.extend(crc32c::crc32c(&bytes).to_be_bytes());
-    whole::write(disk, DECISION_FILE_NAME, &bytes)
+    whole::write(disk, DECISION_FILE_NAME, &crc::with_checksum(decision.encode_to_vec()))
 }
 
 /// The rescue in a decision, and its id. None if the decision is incomplete.
@@ -123,10 +121,9 @@ pub(in crate::node) fn apply_stored_decision(
     let file = disk.open(DECISION_FILE_NAME)?;
     let mut bytes = vec![0; file.len()? as usize];
     file.read_at(0, &mut bytes)?;
-    let is_intact = |(text, sum): &(&[u8], &[u8; 4])| crc32c::crc32c(text).to_be_bytes() == **sum;
-    let intact = bytes.split_last_chunk().filter(is_intact);
+    let intact = crc::strip_checksum(&bytes);
     let decision =
-        intact.and_then(|(text, _)| SalvageDecision::decode(text).ok()).unwrap_or_default();
+        intact.and_then(|payload| SalvageDecision::decode(payload).ok()).unwrap_or_default();
     let Some((rescue, id)) = rescue_and_id_of(&decision) else {
         return Err(RescueError::Refused(format!(
             "the file {DECISION_FILE_NAME} in the data directory is damaged: remove it, and repeat \
