@@ -4,12 +4,10 @@
 use std::sync::Arc;
 
 use ring::digest::{SHA256, digest};
-use rustls::client::Resumption;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::{
     ClientConfig, DigitallySignedStruct, Error, RootCertStore, ServerConfig, SignatureScheme,
-    version,
 };
 
 pub use super::guard::placeholder_server_name;
@@ -69,13 +67,7 @@ pub fn invited_client_config(authority: &[u8], cluster: &str, node: &str) -> Cli
 }
 
 fn certless_client_config(verifier: Arc<dyn ServerCertVerifier>) -> ClientResult {
-    let mut config = ClientConfig::builder_with_provider(crypto_provider())
-        .with_protocol_versions(&[&version::TLS13])?
-        .dangerous()
-        .with_custom_certificate_verifier(verifier)
-        .with_no_client_auth();
-    config.resumption = Resumption::disabled();
-    config.enable_sni = false;
+    let mut config = verify::client_config_with(verifier, None)?;
     config.alpn_protocols = vec![PROTOCOL.to_vec()];
     Ok(Arc::new(config))
 }

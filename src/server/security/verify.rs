@@ -128,14 +128,26 @@ pub fn client_config(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
 ) -> Result<Arc<ClientConfig>, Error> {
-    let mut config = ClientConfig::builder_with_provider(crypto_provider())
+    let verifier = Arc::new(ClusterNodeVerifier::new(cluster, trust));
+    client_config_with(verifier, Some((chain, key))).map(Arc::new)
+}
+
+/// What all clients have in common. `credentials` are the client's own chain and key, if it shows a certificate.
+pub(super) fn client_config_with(
+    verifier: Arc<dyn ServerCertVerifier>,
+    credentials: Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>,
+) -> Result<ClientConfig, Error> {
+    let builder = ClientConfig::builder_with_provider(crypto_provider())
         .with_protocol_versions(&[&version::TLS13])?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(ClusterNodeVerifier::new(cluster, trust)))
-        .with_client_auth_cert(chain, key)?;
+        .with_custom_certificate_verifier(verifier);
+    let mut config = match credentials {
+        Some((chain, key)) => builder.with_client_auth_cert(chain, key)?,
+        None => builder.with_no_client_auth(),
+    };
     config.resumption = Resumption::disabled();
     config.enable_sni = false;
-    Ok(Arc::new(config))
+    Ok(config)
 }
 
 /// Accepts the nodes of one cluster.
