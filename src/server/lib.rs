@@ -15,6 +15,7 @@ pub mod net;
 pub mod node;
 pub mod own_command;
 pub mod pickle;
+pub mod procfs;
 pub mod proxy;
 pub mod root;
 pub mod runtime;

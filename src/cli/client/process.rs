@@ -7,7 +7,7 @@
 use std::ffi::OsStr;
 use std::io::ErrorKind;
 use std::os::unix::ffi::OsStrExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
@@ -15,6 +15,7 @@ use packmaster_server::enrolment::copy;
 use packmaster_server::enrolment::findable::{self, directory_mark, mark_in};
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::errln;
+use packmaster_server::procfs;
 use packmaster_server::proxy::STATUS_SOCKET_PREFIX;
 use packmaster_server::security::Role;
 use packmaster_server::system::is_same_file;
@@ -89,12 +90,12 @@ pub(super) fn listeners() -> impl Iterator<Item = (Role, Listener)> {
 
 /// The path from `serve` or `join` that has the `--config` of this node or proxy.
 pub(crate) fn directory_of(pid: Pid) -> Option<EnrolmentDirectory> {
-    let line = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
+    let line = procfs::command_line(pid)?;
     let mut words = line.split(|byte| *byte == 0);
     words.nth(1).filter(|command| matches!(*command, b"node" | b"proxy"))?;
     let mut words = words.skip_while(|word| !word.starts_with(b"--config"));
     let config = words.next()?.strip_prefix(b"--config=").or_else(|| words.next())?;
-    let cwd = std::fs::read_link(format!("/proc/{pid}/cwd")).unwrap_or_default();
+    let cwd = procfs::working_directory(pid).unwrap_or_default();
     let config = Some(cwd.join(OsStr::from_bytes(config))).filter(|path| path.is_absolute())?;
     let home = EnrolmentDirectory::new(config.parent()?).ok()?;
     let is_enrolled = home.has_metadata() || config.try_exists().is_err();
@@ -103,17 +104,15 @@ pub(crate) fn directory_of(pid: Pid) -> Option<EnrolmentDirectory> {
 
 /// The lock of a data directory, if the process is a node that has one open, and this user may see that.
 fn open_lock(pid: Pid) -> Option<PathBuf> {
-    let line = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
+    let line = procfs::command_line(pid)?;
     line.split(|byte| *byte == 0).nth(1).filter(|command| *command == b"node")?;
-    let mut files =
-        std::fs::read_dir(format!("/proc/{pid}/fd")).ok()?.flatten().map(|entry| entry.path());
-    files.find(|file| file.read_link().is_ok_and(|target| target.ends_with("lock")))
+    procfs::open_file_links(pid)
+        .find(|file| file.read_link().is_ok_and(|target| target.ends_with("lock")))
 }
 
 /// None if this user cannot tell. Only root can look into a process that holds a key.
 fn sees_same_directory(pid: Pid, home: &EnrolmentDirectory) -> Option<bool> {
-    let root = Some(PathBuf::from(format!("/proc/{pid}/root")))
-        .filter(|root| root.exists() && home.path().exists())?;
+    let root = Some(procfs::root_link(pid)).filter(|root| root.exists() && home.path().exists())?;
     Some(match open_lock(pid) {
         Some(lock) => is_same_file(&lock, &home.path().join("lock")),
         None => is_same_file(&root.join(home.path().strip_prefix("/").ok()?), home.path()),
@@ -121,7 +120,7 @@ fn sees_same_directory(pid: Pid, home: &EnrolmentDirectory) -> Option<bool> {
 }
 
 fn is_in_container(pid: Pid) -> bool {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+    let status = procfs::status(pid).unwrap_or_default();
     status.lines().any(|line| line.starts_with("NSpid:") && line.matches('\t').count() > 1)
 }
 
@@ -144,9 +143,7 @@ pub(crate) fn find_pid_using(home: &EnrolmentDirectory) -> Option<Pid> {
                 && sees_same_directory(*pid, &hint).unwrap_or_else(|| !is_in_container(*pid))
         }),
     };
-    let entries = std::fs::read_dir("/proc").ok()?.flatten();
-    let all = entries.filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?));
-    all.filter(|pid| others.iter().all(|other| other.pid != Some(*pid))).find(is_using)
+    procfs::pids().filter(|pid| others.iter().all(|other| other.pid != Some(*pid))).find(is_using)
 }
 
 /// Stops the process that uses `home`, kills it if it hangs, and waits for its exit. Returns false if none is found.
@@ -178,6 +175,6 @@ pub(crate) fn stop_process_using(home: &EnrolmentDirectory) -> Result<bool> {
 }
 
 fn is_zombie(pid: Pid) -> bool {
-    let status = std::fs::read_to_string(Path::new("/proc").join(pid.to_string()).join("status"));
-    status.is_ok_and(|text| text.contains("\nState:\tZ") && text.contains("\nThreads:\t1\n"))
+    procfs::status(pid)
+        .is_some_and(|text| text.contains("\nState:\tZ") && text.contains("\nThreads:\t1\n"))
 }

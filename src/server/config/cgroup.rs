@@ -2,40 +2,46 @@
 
 use std::path::Path;
 
+use crate::procfs::{self, Mount};
+
 /// Without a limit, version 1 shows a number near the greatest one.
 const NO_LIMIT_FROM: u64 = 1 << 62;
 
-/// The lowest limit of the cgroup and of its parents, in bytes. `read` returns the text of a file.
-pub(super) fn memory_limit(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
-    let groups = read("/proc/self/cgroup".as_ref())?;
-    let mounts = read("/proc/self/mountinfo".as_ref())?;
+/// The lowest limit of the cgroup and of its parents, in bytes.
+pub(super) fn memory_limit() -> Option<u64> {
+    let read = |path: &Path| std::fs::read_to_string(path).ok();
+    lowest_limit(&procfs::own_cgroups()?, &procfs::mounts(), read)
+}
+
+/// `read` returns the text of a file.
+fn lowest_limit(
+    groups: &str,
+    mounts: &[Mount],
+    read: impl Fn(&Path) -> Option<String>,
+) -> Option<u64> {
     mounts
-        .lines()
-        .filter_map(|mount| limit_in_mount(mount, &groups, &read))
+        .iter()
+        .filter_map(|mount| limit_in_mount(mount, groups, &read))
         .filter(|bytes| *bytes < NO_LIMIT_FROM)
         .min()
 }
 
 fn limit_in_mount(
-    mount: &str,
+    mount: &Mount,
     groups: &str,
     read: &impl Fn(&Path) -> Option<String>,
 ) -> Option<u64> {
-    let (place, file_system) = mount.split_once(" - ")?;
     let lists = |list: &str, name| list.split(',').any(|word| word == name);
-    let (controller, file) = match Vec::from_iter(file_system.split(' '))[..] {
-        ["cgroup2", ..] => ("", "memory.max"),
-        ["cgroup", _, options] if lists(options, "memory") => ("memory", "memory.limit_in_bytes"),
+    let (controller, file) = match mount.file_system.as_str() {
+        "cgroup2" => ("", "memory.max"),
+        "cgroup" if lists(&mount.options, "memory") => ("memory", "memory.limit_in_bytes"),
         _ => return None,
     };
     let mut own = groups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
     let (_, group) = own.find(|(controllers, _)| lists(controllers, controller))?;
-    let field =
-        |number| Some(place.split(' ').nth(number)?.replace(r"\040", " ").replace(r"\134", "\\"));
     // In a container, the mount may show only a part of the hierarchy.
-    let (root, mount_point) = (field(3)?, field(4)?);
-    let below = Path::new(group).strip_prefix(root).ok()?;
-    let text_of = |group: &Path, file| read(&Path::new(&mount_point).join(group).join(file));
+    let below = Path::new(group).strip_prefix(&mount.root).ok()?;
+    let text_of = |group: &Path, file| read(&mount.mount_point.join(group).join(file));
     let of_parents = text_of(below, "memory.stat").and_then(|text| {
         text.lines().find_map(|line| line.strip_prefix("hierarchical_memory_limit ")?.parse().ok())
     });
@@ -51,9 +57,8 @@ mod tests {
     use super::*;
 
     fn limit(groups: &str, mount: &str, files: &[(&str, &str)]) -> Option<u64> {
-        let proc = [("/proc/self/cgroup", groups), ("/proc/self/mountinfo", mount)];
-        memory_limit(|path| {
-            Some(proc.iter().chain(files).find(|(name, _)| path == Path::new(name))?.1.to_owned())
+        lowest_limit(groups, &procfs::parse_mounts(mount), |path| {
+            Some(files.iter().find(|(name, _)| path == Path::new(name))?.1.to_owned())
         })
     }
 

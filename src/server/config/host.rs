@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use super::{Config, Tls, host_and_port};
+use crate::procfs::{self, mount_points_in_fstab};
 use crate::security::{PemFilePaths, Role};
 
 use HostConfigProblem::{Odd, Wrong};
@@ -30,7 +31,7 @@ impl HostSystemFiles {
         HostSystemFiles {
             hosts: read("/etc/hosts"),
             fstab: read("/etc/fstab"),
-            mounts: read("/proc/self/mounts"),
+            mounts: procfs::mounts_as_fstab().unwrap_or_default(),
         }
     }
 
@@ -41,16 +42,12 @@ impl HostSystemFiles {
 
     /// The mount point above `path` that is in /etc/fstab but has nothing mounted.
     pub(crate) fn unmounted_mount_point(&self, path: &Path) -> Option<PathBuf> {
-        // Both tables write spaces as \040.
-        let points = |table: &str| -> Vec<PathBuf> {
-            let lines = table.lines().map(str::trim).filter(|line| !line.starts_with('#'));
-            let second = lines.filter_map(|line| line.split_whitespace().nth(1));
-            second.map(|point| PathBuf::from(point.replace("\\040", " "))).collect()
-        };
-        let mounted = points(&self.mounts);
+        let mounted = mount_points_in_fstab(&self.mounts);
         let above = |point: &PathBuf| point.is_absolute() && path.starts_with(point);
         let is_missing = |point: &PathBuf| !mounted.is_empty() && !mounted.contains(point);
-        points(&self.fstab).into_iter().find(|point| above(point) && is_missing(point))
+        mount_points_in_fstab(&self.fstab)
+            .into_iter()
+            .find(|point| above(point) && is_missing(point))
     }
 
     fn lookup_in_hosts_file(&self, name: &str) -> Option<IpAddr> {

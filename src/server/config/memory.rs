@@ -20,7 +20,7 @@ static PROCESS_LIMIT: OnceLock<Option<u64>> = OnceLock::new();
 
 /// From now on, configurations get the defaults for this process's cgroup. For the start of a node or a proxy.
 pub fn adopt_cgroup_limit() {
-    PROCESS_LIMIT.get_or_init(|| cgroup::memory_limit(|path| std::fs::read_to_string(path).ok()));
+    PROCESS_LIMIT.get_or_init(cgroup::memory_limit);
 }
 
 pub(crate) fn process_limit() -> Option<u64> {

@@ -13,6 +13,8 @@ use nix::sys::socket::{getsockopt, sockopt};
 use rustix::net::{self, AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
 use rustix::process::Pid;
 
+use crate::procfs;
+
 const PREFIX: &str = "packmaster-node/";
 /// Longest names within a socket's name, so that the whole name fits into a socket address.
 const CLUSTER_CHARS_MAX: usize = 38;
@@ -73,7 +75,7 @@ pub fn list_nodes() -> BTreeSet<LocalNode> {
 
 /// The addresses of this host's abstract sockets whose names begin with `prefix`.
 pub fn list_sockets(prefix: &str) -> BTreeSet<String> {
-    let all = std::fs::read("/proc/self/net/unix").unwrap_or_default();
+    let all = procfs::unix_socket_table().unwrap_or_default();
     let all = String::from_utf8_lossy(&all);
     let names = all.lines().filter_map(|line| Some(line.rsplit_once(" @")?.1));
     names.filter(|name| name.starts_with(prefix)).map(|name| format!("@{name}")).collect()

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::home::EnrolmentDirectory;
 use crate::config::Config;
 use crate::net::bind::BindError;
+use crate::procfs;
 use crate::system::wall_us;
 
 /// For how long a change of the file shows that somebody uses it.
@@ -78,6 +79,6 @@ fn is_write_locked(path: &Path) -> bool {
     let major = rustix::fs::major(file.dev());
     let minor = rustix::fs::minor(file.dev());
     let id = format!(" {major:02x}:{minor:02x}:{} ", file.ino());
-    let locks = std::fs::read_to_string("/proc/locks").unwrap_or_default();
+    let locks = procfs::file_locks().unwrap_or_default();
     locks.lines().any(|lock| lock.contains(" WRITE ") && lock.contains(&id))
 }

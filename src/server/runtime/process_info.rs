@@ -1,6 +1,5 @@
 //! What the other nodes must know about this process, so that an administrator can find, stop and restart it.
 
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use packmaster_core::admin::render::secrets::redact_set_argument;
@@ -8,6 +7,7 @@ use packmaster_proto::control::container::Manager;
 use packmaster_proto::control::{Container, Process};
 use rustix::process::{geteuid, getpid, getppid};
 
+use crate::procfs::{self, Mount};
 use crate::system::user_name;
 
 /// The variable that a playground sets for all its nodes.
@@ -25,7 +25,7 @@ pub(crate) fn describe_this_process(
         let full = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
         full.to_string_lossy().into_owned()
     };
-    let cgroup = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    let cgroup = procfs::own_cgroups().unwrap_or_default();
     // Before version 248, systemd does not name the main process, but makes it the leader of a session.
     let is_leader = nix::unistd::getsid(None) == Ok(nix::unistd::getpid());
     let is_notifying = is_leader && std::env::var_os("NOTIFY_SOCKET").is_some();
@@ -47,14 +47,13 @@ pub(crate) fn describe_this_process(
         memory: None,
         host_name: crate::config::HostSystemFiles::name(),
         kernel: kernel_id().unwrap_or(0),
-        network: std::fs::metadata("/proc/self/ns/net").map_or(0, |namespace| namespace.ino()),
+        network: procfs::own_network_namespace().unwrap_or(0),
     }
 }
 
 /// A part of the random id that the kernel has drawn at its boot. The containers of one machine share it.
 fn kernel_id() -> Option<u64> {
-    let uuid = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
-    u64::from_str_radix(uuid.trim().rsplit('-').next()?, 16).ok()
+    u64::from_str_radix(procfs::boot_id()?.rsplit('-').next()?, 16).ok()
 }
 
 /// Names the packaged unit by its alias, if it has one. Advice with that name cannot stop the node of another host.
@@ -80,12 +79,12 @@ fn systemd_unit_of_main_process(cgroup: &str, main: &str, own: u32) -> Option<St
 
 /// The container whose main process this is; otherwise None. A node in a terminal may be in a container too.
 fn detect_container() -> Option<Container> {
-    let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
+    let init_name = || procfs::init_name().unwrap_or_default();
     let inits = ["docker-init", "tini", "catatonit", "podman-init", "dumb-init"];
-    let has_init = getppid().is_some_and(|parent| parent.is_init())
-        && inits.contains(&read("/proc/1/comm").trim());
+    let has_init =
+        getppid().is_some_and(|parent| parent.is_init()) && inits.contains(&init_name().as_str());
     // The containers of a pod may share their processes. The parent is then outside of the namespace.
-    let is_in_shared_pod = getppid().is_none() && read("/proc/1/comm").trim() == "pause";
+    let is_in_shared_pod = getppid().is_none() && init_name() == "pause";
     if !getpid().is_init() && !has_init && !is_in_shared_pod {
         return None;
     }
@@ -96,7 +95,7 @@ fn detect_container() -> Option<Container> {
     } else {
         Path::new("/.dockerenv").exists().then_some(Manager::Docker)?
     };
-    let name = match container_id(&read("/proc/self/mountinfo")) {
+    let name = match container_id(&procfs::mounts()) {
         Some(id) if manager != Manager::Kubernetes => id,
         _ => crate::config::HostSystemFiles::name(),
     };
@@ -104,10 +103,10 @@ fn detect_container() -> Option<Container> {
 }
 
 /// Docker and Podman mount /etc/hostname from a directory that is named after the container.
-fn container_id(mounts: &str) -> Option<String> {
-    let line = mounts.lines().find(|line| line.contains(" /etc/hostname "))?;
+fn container_id(mounts: &[Mount]) -> Option<String> {
+    let mount = mounts.iter().find(|mount| mount.mount_point == Path::new("/etc/hostname"))?;
     let is_id = |word: &&str| word.len() == 64 && word.bytes().all(|byte| byte.is_ascii_hexdigit());
-    Some(line.split('/').find(is_id)?[..12].to_owned())
+    Some(mount.root.parent()?.to_string_lossy().split('/').find(is_id)?[..12].to_owned())
 }
 
 #[cfg(test)]
@@ -133,11 +132,12 @@ mod tests {
     #[test]
     fn a_container_is_named_by_the_directory_of_its_hostname() {
         let id = "0123456789abcdef".repeat(4);
+        let root = "1 0 0:1 / / rw - overlay overlay rw\n";
         let mounts = format!(
-            "1 0 0:1 / / rw\n2 1 8:1 /var/lib/docker/containers/{id}/hostname /etc/hostname rw\n"
+            "{root}2 1 8:1 /var/lib/docker/containers/{id}/hostname /etc/hostname rw - ext4 /dev/a rw\n"
         );
-        assert_eq!(container_id(&mounts).as_deref(), Some("0123456789ab"));
-        assert_eq!(container_id("1 0 0:1 / / rw\n"), None);
+        assert_eq!(container_id(&procfs::parse_mounts(&mounts)).as_deref(), Some("0123456789ab"));
+        assert_eq!(container_id(&procfs::parse_mounts(root)), None);
     }
 
     #[test]

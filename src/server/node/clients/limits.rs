@@ -12,6 +12,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::durus_listener::{FDS_PER_TLS_CLIENT, PENDING_HANDSHAKES_MAX};
 use crate::config::{self, Listener};
 use crate::net::strangers::{SLOTS_PER_PORT, reduce_slots_per_port};
+use crate::procfs;
 pub use crate::telemetry::log::LogThrottle;
 
 /// Files that are reserved for the process itself: data files, logs, and the connections of peers.
@@ -144,7 +145,7 @@ pub fn raise_fd_limit(clients_max: usize, tls_listeners: usize, log: &Logger) ->
 /// Soft and hard limit, read from /proc: hardened services may not use the system call, and rustix assumes that it
 /// cannot fail.
 fn open_file_limits() -> Option<(u64, u64)> {
-    let limits = std::fs::read_to_string("/proc/self/limits").ok()?;
+    let limits = procfs::own_limits()?;
     let line = limits.lines().find_map(|line| line.strip_prefix("Max open files"))?;
     let mut words = line.split_whitespace().map(|word| match word {
         "unlimited" => Some(u64::MAX),

@@ -2,14 +2,15 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use crate::procfs;
+
 /// How often each table is read. The kernel may skip a row of a table that changes while it is read.
 const TABLE_READ_ATTEMPTS: usize = 3;
 
 /// The uid of the socket at `client` that is connected to `server`. None if no process has that socket. Blocking.
 pub(super) fn uid_of_tcp_client(client: SocketAddr, server: SocketAddr) -> Option<u32> {
-    let mut tables =
-        ["/proc/self/net/tcp", "/proc/self/net/tcp6"].repeat(TABLE_READ_ATTEMPTS).into_iter();
-    tables.find_map(|path| find_uid_in_table(&std::fs::read_to_string(path).ok()?, client, server))
+    let mut tables = (0..TABLE_READ_ATTEMPTS).flat_map(|_| procfs::tcp_socket_tables());
+    tables.find_map(|table| find_uid_in_table(&table, client, server))
 }
 
 fn find_uid_in_table(table: &str, client: SocketAddr, server: SocketAddr) -> Option<u32> {

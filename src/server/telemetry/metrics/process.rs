@@ -1,10 +1,9 @@
 //! The metrics that only this process knows. Those of the system have the names that all Prometheus clients use.
 
-use std::fs;
-
 use rustix::process::{Resource, getrlimit};
 
 use super::Exposition;
+use crate::procfs;
 use crate::system::BUILD_PROFILE;
 
 /// The unit of times in /proc, which is part of Linux's interface.
@@ -18,14 +17,14 @@ pub(crate) fn add_process_metrics(started_wall_us: u64, out: &mut Exposition) {
     let arch = std::env::consts::ARCH;
     out.sample(&[("version", version), ("profile", BUILD_PROFILE), ("arch", arch)], 1.0);
 
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let status = procfs::own_status().unwrap_or_default();
     let number = |key: &str| -> Option<f64> {
         let value = status.lines().find_map(|line| line.strip_prefix(key))?;
         value.split_whitespace().next()?.parse().ok()
     };
     let bytes = |key| number(key).map(|kib| kib * 1024.0);
-    let cpu = fs::read_to_string("/proc/self/stat").ok().and_then(|stat| parse_cpu_seconds(&stat));
-    let open = fs::read_dir("/proc/self/fd").ok().map(|all| all.count() as f64);
+    let cpu = procfs::own_stat().and_then(|stat| parse_cpu_seconds(&stat));
+    let open = procfs::own_open_file_count().map(|count| count as f64);
     let allowed = getrlimit(Resource::Nofile).current.map(|most| most as f64);
     let started = Some(started_wall_us as f64 / 1e6);
     for (name, help, value) in [

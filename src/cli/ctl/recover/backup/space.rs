@@ -4,9 +4,8 @@
 //! every write, since the nodes' files and those of other programs grow meanwhile. Elsewhere only the first write is
 //! checked. A copy never makes space: older backups are removed only when the new one is complete.
 
-use std::fs;
 use std::io::{self, ErrorKind, Write};
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
+use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::thread::sleep;
@@ -21,6 +20,7 @@ use packmaster_core::types::bytes_text;
 use packmaster_proto::admin::Generations;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_server::disk::free_space::available_bytes;
+use packmaster_server::procfs;
 use packmaster_server::system::parent;
 use rustix::fs::{FallocateFlags, FileType, fallocate, fstat, fstatvfs, statvfs};
 
@@ -83,8 +83,7 @@ impl<'a, W: Write + AsFd> SpaceGuard<'a, W> {
         if free >= len.saturating_add(kept) {
             return Ok(());
         }
-        let link = format!("/proc/self/fd/{}", self.out.as_fd().as_raw_fd());
-        let file = fs::read_link(link).unwrap_or_default();
+        let file = procfs::path_of_open_file(self.out.as_fd()).unwrap_or_default();
         let mut why = format!(
             "the copy needs {}{}, but {} has {} free",
             if self.len == 0 { "at least " } else { "" },

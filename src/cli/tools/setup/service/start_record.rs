@@ -10,6 +10,7 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use packmaster_server::enrolment::ENVIRONMENT_FILE;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
+use packmaster_server::procfs;
 use sha1::{Digest, Sha1};
 
 use super::environment::environment_file_path;
@@ -33,7 +34,7 @@ fn own_record(home: &EnrolmentDirectory) -> Result<String> {
         Some(line) => line.to_owned(),
         None => describe_unit(&unit, &invocation)?,
     };
-    Ok(of_unit + "\n" + &describe_process("/proc/self/exe".as_ref(), home)?)
+    Ok(of_unit + "\n" + &describe_process(procfs::own_program(), home)?)
 }
 
 pub(super) fn is_up_to_date(unit: &SystemdUnit, program: &Path) -> Result<bool> {

@@ -6,6 +6,7 @@ use rustix::fs::{Access, access};
 use rustix::io::Errno;
 
 use crate::enrolment::{ENVIRONMENT_FILE, SERVICE_MOUNTS};
+use crate::procfs;
 
 /// A hint to put before the error. None if this process is not such a service, or its unit is not the cause.
 pub(super) fn archive_error_hint(url: &str) -> Option<String> {
@@ -48,8 +49,8 @@ pub(super) fn is_outside_sandbox(url: &str) -> bool {
 /// Whether the archive would be written to the service's own /tmp, which systemd deletes when the service stops.
 pub(super) fn is_in_private_tmp(url: &str) -> bool {
     let path = Path::new(url.trim_start_matches("file://"));
-    let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-    let private_mounts = || mounts.lines().filter(|line| line.contains("/systemd-private-"));
-    let is_private = |top: &&str| private_mounts().any(|line| line.split(' ').nth(4) == Some(*top));
+    let mut mounts = procfs::mounts();
+    mounts.retain(|mount| mount.root.to_string_lossy().contains("/systemd-private-"));
+    let is_private = |top: &&str| mounts.iter().any(|mount| mount.mount_point == Path::new(top));
     ["/tmp", "/var/tmp"].iter().filter(|top| path.starts_with(top)).any(is_private)
 }
