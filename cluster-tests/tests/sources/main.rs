@@ -4,4 +4,5 @@ mod exports;
 mod layers;
 mod layout;
 mod modules;
+mod proc_paths;
 mod released_types;
