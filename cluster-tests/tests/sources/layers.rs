@@ -8,6 +8,9 @@ use crate::layout::picture;
 use crate::modules::{Module, modules_of, written_path};
 
 const HANDLERS: &str = "src/core/node/handlers";
+const GENERATIONS: &str = "src/core/node/handlers/generations";
+/// The modules in `GENERATIONS` that own a job.
+const OWNERS: [&str; 5] = ["packing", "rebase", "floor_fetch", "fetch_server", "space"];
 const STATE: &str = "src/core/node/state";
 
 /// The module directly below `parent` that contains `path`.
@@ -65,6 +68,32 @@ fn no_handler_uses_another() {
     }
 }
 
+/// The modules in `GENERATIONS`, each with the path of the part that it belongs to.
+fn generation_modules() -> Vec<(PathBuf, Module)> {
+    let all = modules_of(GENERATIONS).into_iter();
+    let found = Vec::from_iter(
+        all.filter_map(|module| Some((child_of(GENERATIONS, &module.path)?, module))),
+    );
+    assert!(OWNERS.iter().all(|owner| found.iter().any(|(part, _)| part.ends_with(owner))));
+    found
+}
+
+/// Only `generations.rs` knows the owners. So a fetch cannot reach its caller either.
+#[test]
+fn no_part_of_the_generations_uses_an_owner_or_their_handler() {
+    for (part, module) in generation_modules() {
+        for used in module.used_paths().iter().filter_map(|path| child_of(GENERATIONS, path)) {
+            let is_closed =
+                OWNERS.iter().chain(&["GenerationHandler"]).any(|name| used.ends_with(name));
+            assert!(
+                used == part || !is_closed,
+                "{:?} uses {used:?}: return an outcome",
+                module.path
+            );
+        }
+    }
+}
+
 fn structs(module: &Module) -> impl Iterator<Item = &ItemStruct> {
     module.items.iter().filter_map(|item| match item {
         Item::Struct(found) => Some(found),
@@ -90,6 +119,16 @@ fn assert_fields_private_to(scope: &Path, module: &Module, owner: &ItemStruct) {
 fn the_fields_of_handlers_are_private() {
     for (handler, module) in handler_modules() {
         structs(&module).for_each(|owner| assert_fields_private_to(&handler, &module, owner));
+    }
+}
+
+#[test]
+fn the_fields_of_the_parts_of_the_generations_are_private() {
+    for (part, module) in generation_modules() {
+        // Like the `Context`, `Shared` only holds parts.
+        for owner in structs(&module).filter(|owner| owner.ident != "Shared") {
+            assert_fields_private_to(&part, &module, owner);
+        }
     }
 }
 

@@ -555,19 +555,22 @@ impl Core {
                 let slave = self.role.as_slave_mut();
                 slave.map_or(Ok(()), |slave| slave.on_common_point(from, common, cx))
             }
-            Kind::Probe(probe) => self.generations.on_probe(from, probe, cx),
+            Kind::Probe(probe) => self.generations.file_server().on_probe(from, probe, cx),
             Kind::ProbeReply(reply) if copies::is_confirmation_id(reply.id) => {
                 self.copy_server.on_probe_reply(from, &reply);
                 Ok(())
             }
             Kind::ProbeReply(reply) => self.generations.on_probe_reply(from, reply, cx),
-            Kind::Fetch(fetch) => self.generations.on_fetch(from, fetch, cx),
+            Kind::Fetch(fetch) => self.generations.file_server().on_fetch(from, fetch, cx),
             Kind::FetchReply(reply) => self.generations.on_fetch_reply(from, reply, cx),
             Kind::BlockListRequest(request) => {
-                self.generations.on_block_list_request(from, request, cx)
+                self.generations.file_server().on_block_list_request(from, request, cx)
             }
             Kind::BlockList(list) if self.repair.on_block_hash_list_part(from, &list, cx) => Ok(()),
-            Kind::BlockList(list) => self.generations.on_block_list_part(from, list, cx),
+            Kind::BlockList(list) => {
+                self.generations.on_block_list_part(from, list, cx);
+                Ok(())
+            }
             Kind::RepairRequest(request) => self.repair.on_repair_request(from, request, cx),
             Kind::RepairReply(reply) => self.repair.on_repair_reply(from, reply, cx),
             Kind::CompareRequest(request) => {
@@ -633,14 +636,14 @@ impl Core {
         self.cx.peers.health_mut().on_connected(peer);
         self.heartbeat_sender.on_peer_up(peer);
         self.cx.request_heartbeat();
-        self.generations.on_fetch_connection_changed(peer, true);
+        self.generations.on_fetch_connection_changed(peer, true, &mut self.cx);
         self.repair.repair_connection(peer, true, &mut self.cx);
         self.with_replicator(|replicator, cx| replicator.on_peer_up(peer, cx));
     }
 
     fn on_peer_down(&mut self, peer: NodeId, refused: bool, is_news: bool) {
         self.heartbeat_sender.on_peer_down(peer, refused);
-        self.generations.on_fetch_connection_changed(peer, false);
+        self.generations.on_fetch_connection_changed(peer, false, &mut self.cx);
         self.repair.repair_connection(peer, false, &mut self.cx);
         if is_news {
             self.cx.raft.driver_mut().report_unreachable(peer);

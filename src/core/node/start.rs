@@ -173,7 +173,7 @@ pub fn start_with(
         open_data_file(&setup, &votes, promised, verified, hashing, now, &log)?;
     rewrite_unsynced_data(&*disk, &shelf, ended, &log)?;
     if setup.timing.pack_gain_bytes_min.is_some() {
-        generations::outdated_file::prepare_at_start(&*disk, &shelf)?;
+        generations::prepare_at_start(&*disk, &shelf)?;
     }
     disk_space::create_or_clear_record(&*disk)?;
     reserve::hold_blocks_of_current(&*disk, &*shelf.file());
@@ -355,7 +355,7 @@ fn rewrite_unsynced_data(
 
 /// Removes bases that the previous process was building. This is durable with the next sync of the directory.
 fn remove_unfinished_bases(disk: &dyn Disk) -> Result<(), DiskError> {
-    for name in disk.list()?.iter().filter(|name| generations::is_building(name)) {
+    for name in disk.list()?.iter().filter(|name| generations::names::is_building(name)) {
         disk.remove(name)?;
     }
     Ok(())

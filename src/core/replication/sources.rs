@@ -30,7 +30,7 @@ const UNANSWERED_PROBES_MAX: u32 = 3;
 const ABSENT_BLOCKS_IN_A_ROW_MAX: u32 = 3;
 
 /// The members that may have the base.
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub struct BaseFetchSources {
     peers: BTreeMap<NodeId, FetchSourceHealth>,
     master: Option<NodeId>,

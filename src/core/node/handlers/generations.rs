@@ -1,179 +1,153 @@
-//! Packs, and the ways in which a node that is behind reaches the current generation. Each way has its own module.
+//! Packs, and the ways in which a node that is behind reaches the current generation.
+//!
+//! Each job has an *owner*, whose state is private. No owner uses another: this file passes each input to its owner,
+//! and what one owner returns to the next.
+//!
+//! | owner | job |
+//! | --- | --- |
+//! | `packing` | this node's part in a pack or a restore |
+//! | `rebase` | reaches the current generation from an older one |
+//! | `floor_fetch` | gets an elected master the transactions that it lacks |
+//! | `fetch_server` | serves the fetches of other nodes |
+//! | `space` | measures the disk, and makes room |
+//!
+//! `new_base`, `base_fetch` and `tail_fetch` each get one thing done, and return how that has ended. The stage that
+//! needs the thing owns them. The other modules are what the owners share (`shared`), or have no state.
 
-pub mod base_fetch;
+mod attempts;
+mod base_fetch;
 mod discarded_base;
-pub mod fetch_server;
-mod full_disk;
+mod fetch_server;
+mod floor_fetch;
 pub mod full_start;
-mod garbage_marks;
-mod growth;
-mod mark_request;
-pub mod new_base;
+mod garbage_estimate;
+pub mod names;
+mod new_base;
 mod old_files;
-pub mod outdated_file;
-pub mod packing;
-mod pending_space;
-pub mod rebase;
-pub mod rebase_stats;
-mod release;
+mod packing;
+mod past_fetches;
+mod rebase;
+mod rebase_stats;
+mod room;
+mod shared;
 mod space;
-pub mod tail_fetch;
+mod stage;
+mod tail_fetch;
 
-use std::cmp::Ordering;
-
-use packmaster_proto::control::{Beat, NodeReport, SpaceReport};
+use packmaster_proto::admin::{AdminReply, AdminRequest};
+use packmaster_proto::control::{Beat, NodeReport, PackTurn, SpaceReport};
+use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
 
-use crate::control::Requester;
-use crate::node::handlers::generations::base_fetch::BaseFetch;
-use crate::node::handlers::generations::discarded_base::DiscardedBases;
-use crate::node::handlers::generations::fetch_server::BaseFetchServer;
-use crate::node::handlers::generations::old_files::OldFiles;
-use crate::node::handlers::generations::outdated_file::RoomWait;
-use crate::node::handlers::generations::packing::PackRun;
-use crate::node::handlers::generations::rebase::RebaseStage;
-use crate::node::handlers::generations::rebase_stats::RebaseStats;
-use crate::node::handlers::generations::space::SpaceWatch;
-use crate::node::handlers::generations::tail_fetch::TailFetch;
-use crate::node::state::{Context, GenerationJob, JobDone, NextGenerationFile, local_file};
+use self::attempts::UnwrittenBases;
+use self::base_fetch::{BaseFetch, BaseFetchInput};
+use self::discarded_base::DiscardedBases;
+use self::fetch_server::FileServer;
+use self::floor_fetch::FloorFetch;
+use self::packing::PackRun;
+use self::rebase::Rebase;
+pub use self::rebase::outdated_file::prepare_at_start;
+use self::shared::Shared;
+use self::space::DiskSpace;
+use self::tail_fetch::TailFetchInput;
+use crate::control::{Refusal, Requester};
+use crate::node::state::{
+    Context, GenerationJob, HandlerResult, JobDone, MastershipInfo, NextGenerationFile, ServedFile,
+    VisibleExtent, WaitingCommits, local_file, members,
+};
 use crate::pack::JobOutcome;
-use crate::replica::seal_of;
-use crate::replication::wire;
-use crate::storage::task::{FIRST, generation_of};
+use crate::replication::wire::Position;
+use crate::storage::task::DiskTaskResult;
 use crate::storage::{Disk, DiskError};
-use crate::types::{Chain, Generation, Now};
-
-const BUILDING_FILE_PREFIX: &str = "building";
-
-/// The name of the base that this job builds. Each job has its own name, so that a cancelled job cannot interfere with
-/// the next one.
-pub fn temporary_base_name(job: u64) -> String {
-    format!("{BUILDING_FILE_PREFIX}-{job}.durus")
-}
+use crate::types::NodeId;
 
 /// Drops the result of a job that nothing waits for any more. If the job has built a base, the file is removed.
 pub fn discard_job_result(done: JobDone, cx: &mut Context) {
     if let Ok(JobOutcome::Built(_)) = done.result {
-        local_file::remove_files(vec![temporary_base_name(done.job_id)], cx);
+        local_file::remove_files(vec![names::temporary_base_name(done.job_id)], cx);
     }
 }
 
-/// Whether this is the name of an unfinished base: one that is being built, or one that a crash has left behind.
-pub fn is_building(name: &str) -> bool {
-    name.starts_with(BUILDING_FILE_PREFIX)
-}
-
-/// Whether a pack or a rebase is writing this file, to make it the current one.
-fn is_new_file(name: &str, cx: &Context) -> bool {
-    let is_later = generation_of(name).is_some_and(|number| number > cx.file.generation());
-    name.ends_with(".durus") && (is_later || is_building(name) || base_fetch::is_partial(name))
-}
-
-/// The file name of a generation that was made by a pack.
-pub fn file_name(generation: Generation, base_hash: Chain) -> String {
-    format!("g{:08}-{}.durus", generation.0, &base_hash.to_string()[..8])
-}
-
-/// Whether the file is a leftover of a pack that was cancelled. A pack never makes the first generation. If it is not
-/// known which base was agreed for a generation, its files are kept.
-fn is_cancelled_pack_leftover(
-    name: &str,
-    current: (Generation, &str),
-    agreed: impl Fn(Generation) -> Option<Chain>,
-) -> bool {
-    let Some(generation) = generation_of(name) else { return is_building(name) };
-    match generation.cmp(&current.0) {
-        Ordering::Greater => true,
-        _ if generation == Generation(1) => false,
-        Ordering::Equal => name != current.1,
-        Ordering::Less => {
-            agreed(generation).is_some_and(|base| name != file_name(generation, base))
-        }
-    }
-}
-
-/// The generation of the imported file, if the cluster began with generation 2 or later. It is read from the seal,
-/// since every imported file is named `FIRST`, and so is the empty file of a node that has joined.
-fn imported_generation(cx: &Context) -> Option<Generation> {
-    cx.control.generations().next().filter(|first| first.number > Generation(1))?;
-    let (seal, _, base_hash) = seal_of(&cx.setup.disk.open(FIRST).ok()?).ok()??;
-    let record = cx.control.generation_record(seal.generation)?;
-    (record.base_hash == base_hash).then_some(seal.generation)
-}
-
-fn generation_of_file(name: &str, cx: &Context) -> Option<Generation> {
-    (name == FIRST).then(|| imported_generation(cx)).flatten().or_else(|| generation_of(name))
-}
-
-/// The name of this node's file with that base.
-fn find_generation_file(generation: Generation, base_hash: &[u8], cx: &Context) -> Option<String> {
-    let imported = || (imported_generation(cx)? == generation).then(|| FIRST.to_owned());
-    file_of_base(&cx.setup.disk.list().ok()?, generation, base_hash).or_else(imported)
-}
-
-/// Finds the file of this base by its name. The first generation's file may have any name with its number.
-fn file_of_base(names: &[String], generation: Generation, base_hash: &[u8]) -> Option<String> {
-    let base = wire::decode_chain("base hash", base_hash).ok()?;
-    let exact = file_name(generation, base);
-    let named = |wanted: &str| names.iter().find(|name| *name == wanted);
-    let first = || {
-        named(FIRST).or_else(|| names.iter().find(|name| generation_of(name) == Some(generation)))
-    };
-    let found = named(&exact).or_else(|| if generation == Generation(1) { first() } else { None });
-    found.cloned()
-}
-
-/// This node's packs and rebases, and its files of other generations.
+/// The owners, and what they share.
 #[derive(Default, Serialize, Deserialize)]
 pub struct GenerationHandler {
     pack: PackRun,
-    rebase: Option<RebaseStage>,
-    /// Why the last attempt to rebase has not begun.
-    room_wait: Option<RoomWait>,
-    tail_fetch: Option<TailFetch>,
-    /// A tail fetch whose epoch has ended. Its last answer may still arrive.
-    abandoned_tail_request: Option<tail_fetch::AbandonedFetchRequest>,
-    base_fetch: Option<BaseFetch>,
-    past_fetches: base_fetch::PastBaseFetchState,
-    fetch_server: BaseFetchServer,
-    rebase_stats: RebaseStats,
-    /// How the last rebase was done, for the status.
-    last_rebase_summary: Option<String>,
-    /// No peer had the transactions that this node needs to reach the cut of this generation.
-    tail_failed_generation: Option<Generation>,
-    /// The restore generation whose base this node has tried to build. If the build fails, the base is fetched.
-    restore_tried_generation: Option<Generation>,
-    /// The job that opens an older file for other nodes, and the file's generation and name.
-    old_file_open_job: Option<(u64, Generation, String)>,
-    old_file_failed_to_open: Option<String>,
-    /// The files of older generations on the disk, open or not.
-    old_files: OldFiles,
-    space: SpaceWatch,
-    /// When an append last found no space, unless the disk has been told to repeat it.
-    append_failed_at: Option<Now>,
-    /// How many rebases in a row could not write their base.
-    unwritten_base_count: u32,
-    /// A generation, and how many bytes of unreachable objects a mark has found in its file.
-    generation_and_dead_bytes: (Generation, u64),
-    discarded_bases: DiscardedBases,
+    rebase: Rebase,
+    floor: FloorFetch,
+    server: FileServer,
+    space: DiskSpace,
+    shared: Shared,
 }
 
 impl GenerationHandler {
     pub fn new(disk: &dyn Disk) -> Result<GenerationHandler, DiskError> {
-        Ok(GenerationHandler { discarded_bases: DiscardedBases::read(disk)?, ..Default::default() })
+        let shared = Shared { discarded_bases: DiscardedBases::read(disk)?, ..Shared::default() };
+        Ok(GenerationHandler { shared, ..GenerationHandler::default() })
     }
 
-    /// Whether this node is moving to another generation, or fetching transactions that are missing from its file.
-    pub fn is_rebasing_or_fetching(&self) -> bool {
-        self.rebase.is_some() || self.tail_fetch.is_some()
+    // ---- polls ----
+
+    /// Continues the fetches, and begins a rebase if this node's file is not the current one.
+    pub fn poll_rebase(&mut self, cx: &mut Context) {
+        if members::is_witness(cx) {
+            return;
+        }
+        self.poll_tail_fetch(TailFetchInput::Poll, cx);
+        self.step_base_fetch(BaseFetchInput::Poll, cx);
+        self.pack.end_restore_pause_if_over(&self.shared, cx);
+        if !self.pack.is_getting_restore_base() && self.rebase.poll_pause(&mut self.shared, cx) {
+            let written_bytes = self.space.new_file_bytes();
+            self.rebase.begin_if_outdated(
+                self.floor.is_fetching(),
+                written_bytes,
+                &mut self.shared,
+                cx,
+            );
+        }
     }
 
-    pub fn is_rebasing(&self) -> bool {
-        self.rebase.is_some()
+    pub fn poll_pack(&mut self, master: Option<MastershipInfo>, cx: &mut Context) {
+        let may_fetch = !self.is_rebasing_or_fetching();
+        self.pack.poll(master, may_fetch, &mut self.shared, cx);
     }
 
-    pub fn is_fetching_tail(&self) -> bool {
-        self.tail_fetch.is_some()
+    /// Removes the files that need not be kept, and those whose space is needed.
+    pub fn poll_old_files_and_space(&mut self, waiting: WaitingCommits, cx: &mut Context) {
+        let is_rebasing_or_fetching = self.is_rebasing_or_fetching();
+        let Shared { old_files, discarded_bases, .. } = &mut self.shared;
+        old_files.scan_and_prune(is_rebasing_or_fetching, discarded_bases, cx);
+        self.space.poll(waiting, self.pack.is_writing_new_file(), old_files, cx);
+    }
+
+    pub fn next_block_request_us(&self) -> Option<u64> {
+        self.base_fetch()?.next_block_request_us()
+    }
+
+    // ---- packs and flips ----
+
+    /// The replicated state has changed.
+    pub fn on_pack_changed(&mut self, cx: &mut Context) {
+        if let Some(seal) = self.pack.take_new_seal(cx) {
+            self.shared.garbage.record_seal(&seal, cx);
+            self.space.adopt_mark_of_pack(&seal, cx);
+        }
+        if let Some(attempt) = self.pack.on_pack_changed(&mut self.shared, cx) {
+            self.rebase.take_over(attempt);
+        }
+    }
+
+    pub fn on_build_or_hold_order(&mut self, turn: PackTurn, cx: &mut Context) -> HandlerResult {
+        self.pack.on_build_or_hold_order(turn, cx)
+    }
+
+    /// The reply to a request for a pack, if the leader should not decide on it yet.
+    pub fn refuse_pack_while_measuring(
+        &mut self,
+        request: &AdminRequest,
+        own: &Beat,
+        cx: &Context,
+    ) -> Option<AdminReply> {
+        self.space.refuse_pack_while_measuring(request, own, cx)
     }
 
     /// Takes the next generation's file if it is complete and was elected. The caller must make it the current file.
@@ -181,17 +155,165 @@ impl GenerationHandler {
         if !local_file::next_is_elected(cx) || cx.file.next_complete().is_none() {
             return None;
         }
-        let next = cx.file.take_next_file()?;
-        self.pack.reset_build_state();
-        Some(next)
+        self.pack.on_next_file_taken();
+        cx.file.take_next_file()
     }
 
     pub fn on_generation_switched(&mut self, cx: &mut Context) {
-        self.room_wait = None;
-        self.unwritten_base_count = 0;
+        self.rebase.on_generation_switched();
+        self.shared.unwritten_bases = UnwrittenBases::default();
         self.space.on_generation_switched(cx);
-        self.old_files.rescan_directory_soon();
+        self.shared.old_files.rescan_directory_soon();
     }
+
+    /// Records that a rebase has reached the current file. `built`: the base was built locally, not fetched.
+    pub fn note_rebased(&mut self, built: bool, cx: &Context) {
+        self.shared.stats.note_rebased(cx.file.generation(), built, cx);
+    }
+
+    /// The current file was truncated. The next generation's file, which followed it, may be gone.
+    pub fn on_file_truncated(&mut self, cx: &Context) {
+        if cx.file.next_file().is_none() {
+            self.pack.on_next_file_removed();
+        }
+    }
+
+    // ---- this node's fetches ----
+
+    /// There is at most one: that of a restore, or that of a rebase.
+    fn base_fetch(&self) -> Option<&BaseFetch> {
+        self.pack.restore_fetch().or(self.rebase.base_fetch())
+    }
+
+    fn base_fetch_awaits(&self, id: u64) -> bool {
+        self.base_fetch().is_some_and(|fetch| fetch.awaits(id))
+    }
+
+    fn step_base_fetch(&mut self, input: BaseFetchInput, cx: &mut Context) {
+        if self.pack.restore_fetch().is_some() {
+            self.pack.step_restore_fetch(input, &mut self.shared, cx);
+        } else {
+            self.rebase.step_base_fetch(input, &mut self.shared, cx);
+        }
+    }
+
+    /// There is at most one: that of a floor, or that of a rebase.
+    fn step_tail_fetch(&mut self, input: TailFetchInput, cx: &mut Context) -> HandlerResult {
+        if self.floor.is_fetching() {
+            self.floor.step(input, &mut self.shared.stats, cx)
+        } else {
+            self.rebase.step_tail_fetch(input, &mut self.shared.stats, cx)
+        }
+    }
+
+    /// For an input that is no message, and so cannot be refused.
+    fn poll_tail_fetch(&mut self, input: TailFetchInput, cx: &mut Context) {
+        let outcome = self.step_tail_fetch(input, cx);
+        cx.log_if_message_refused(cx.setup.id, outcome);
+    }
+
+    /// On the elected master: `holder` has reported the `floor`, which this node lacks.
+    pub fn fetch_floor(&mut self, floor: Position, holder: NodeId, cx: &mut Context) {
+        if !self.is_fetching_tail() {
+            self.floor.start(floor, holder, cx);
+        }
+        self.poll_tail_fetch(TailFetchInput::Poll, cx);
+    }
+
+    pub fn cancel_floor_fetch(&mut self) {
+        self.floor.cancel();
+    }
+
+    pub fn resume_tail_fetch_after_write(&mut self, cx: &mut Context) {
+        self.poll_tail_fetch(TailFetchInput::FileChanged, cx);
+    }
+
+    pub fn on_probe_reply(
+        &mut self,
+        from: NodeId,
+        reply: pb::ProbeReply,
+        cx: &mut Context,
+    ) -> HandlerResult {
+        if self.base_fetch_awaits(reply.id) {
+            self.step_base_fetch(BaseFetchInput::ProbeReply(from, Box::new(reply)), cx);
+            return Ok(());
+        }
+        self.step_tail_fetch(TailFetchInput::ProbeReply(from, Box::new(reply)), cx)
+    }
+
+    pub fn on_fetch_reply(
+        &mut self,
+        from: NodeId,
+        reply: pb::FetchReply,
+        cx: &mut Context,
+    ) -> HandlerResult {
+        if self.base_fetch_awaits(reply.id) {
+            self.step_base_fetch(
+                BaseFetchInput::Block { from, offset: reply.offset, data: reply.data },
+                cx,
+            );
+            return Ok(());
+        }
+        match self.floor.take_abandoned_request(from, &reply) {
+            Some(request) => request.keep_data(&reply, cx),
+            None => self.step_tail_fetch(TailFetchInput::FetchReply(from, reply), cx),
+        }
+    }
+
+    pub fn on_block_list_part(&mut self, from: NodeId, part: pb::BlockList, cx: &mut Context) {
+        if self.base_fetch_awaits(part.id) {
+            self.step_base_fetch(BaseFetchInput::ListPart(from, part), cx);
+        }
+    }
+
+    pub fn on_fetch_connection_changed(&mut self, peer: NodeId, is_up: bool, cx: &mut Context) {
+        self.step_base_fetch(BaseFetchInput::ConnectionChanged { peer, is_up }, cx);
+    }
+
+    // ---- the fetches of others ----
+
+    pub fn file_server(&mut self) -> &mut FileServer {
+        &mut self.server
+    }
+
+    pub fn files_tools_may_copy(
+        &self,
+        extent: VisibleExtent,
+        cx: &Context,
+    ) -> Result<Vec<ServedFile>, Refusal> {
+        fetch_server::files_tools_may_copy(extent, &self.shared.old_files, cx)
+    }
+
+    // ---- the disk ----
+
+    pub fn on_base_file_created(&mut self, fetch_id: u64, done: DiskTaskResult, cx: &mut Context) {
+        if self.base_fetch_awaits(fetch_id) {
+            self.step_base_fetch(BaseFetchInput::FileCreated(done), cx);
+        }
+    }
+
+    pub fn on_block_written(&mut self, fetch_id: u64, block: u64, cx: &mut Context) {
+        if self.base_fetch_awaits(fetch_id) {
+            self.step_base_fetch(BaseFetchInput::BlockWritten(block), cx);
+        }
+    }
+
+    pub fn on_base_renamed(&mut self, task: u64, cx: &mut Context) {
+        self.pack.on_base_renamed(task, cx);
+        self.rebase.on_base_renamed(task, cx);
+        self.step_base_fetch(BaseFetchInput::Renamed(task), cx);
+    }
+
+    /// The first thing to go is a base that no other node relies on.
+    pub fn on_append_lacks_space(&mut self, error: &DiskError, cx: &mut Context) {
+        let has_given_up_base = !mutant!(BaseKeptOnFullDisk)
+            && (self.pack.give_up_base(cx)
+                || self.pack.give_up_restore_fetch(&mut self.shared, cx)
+                || self.rebase.give_up_base(&mut self.shared, cx));
+        self.space.on_append_lacks_space(error, has_given_up_base, &mut self.shared.old_files, cx);
+    }
+
+    // ---- jobs ----
 
     /// The jobs of a mark or a pack that holds back commits, and of a rebase, since that pack may need this node. A
     /// pack of a damaged file holds back the backups.
@@ -200,7 +322,8 @@ impl GenerationHandler {
             .pack
             .running_jobs()
             .chain(self.space.mark_job())
-            .chain(self.rebase_job())
+            .chain(self.rebase.build_job())
+            .chain(self.base_fetch().and_then(BaseFetch::verifying_job))
             .peekable();
         let is_urgent = jobs.peek().is_some()
             && (self.space.are_commits_held(cx) || local_file::is_damage_only_garbage(cx));
@@ -221,65 +344,82 @@ impl GenerationHandler {
     /// A job has ended. The pack, rebase or fetch that started it may have ended before.
     pub fn on_job_done(&mut self, purpose: GenerationJob, done: JobDone, cx: &mut Context) {
         let job = done.job_id;
-        if matches!(purpose, GenerationJob::NewBase) && full_disk::has_job_lacked_space(&done) {
-            self.old_files.remove_next_file(cx);
+        if matches!(purpose, GenerationJob::NewBase) && space::has_job_lacked_space(&done) {
+            self.shared.old_files.remove_next_file(cx);
         }
         match purpose {
-            GenerationJob::Mark if self.pack.has_job(job) => self.on_mark_job_done(done, cx),
+            GenerationJob::Mark if self.pack.has_job(job) => self.pack.on_mark_job_done(done, cx),
             GenerationJob::Mark if self.space.mark_job() == Some(job) => {
                 self.space.on_mark_job_done(done, cx)
             }
             GenerationJob::NewBase if self.pack.has_job(job) => {
-                cx.request_heartbeat();
-                self.advance_pack_base(|base, cx| base.on_job_done(done, None, cx), cx);
+                self.pack.on_build_job_done(done, &mut self.shared, cx)
             }
-            GenerationJob::NewBase if self.is_rebase_job(job) => {
-                self.advance_rebase_base(
-                    |base, record, cx| base.on_job_done(done, Some(record), cx),
-                    cx,
-                );
+            GenerationJob::NewBase if self.rebase.build_job() == Some(job) => {
+                self.rebase.on_build_job_done(done, &mut self.shared, cx)
             }
-            GenerationJob::CheckPartial if self.is_partial_check_job(job) => {
-                self.on_partial_base_checked(done.result, cx)
+            GenerationJob::BaseFetch if self.is_base_fetch_job(job) => {
+                self.step_base_fetch(BaseFetchInput::JobDone(done.result), cx)
             }
-            GenerationJob::Mark | GenerationJob::NewBase | GenerationJob::CheckPartial => {
+            GenerationJob::Mark | GenerationJob::NewBase | GenerationJob::BaseFetch => {
                 discard_job_result(done, cx)
             }
-            GenerationJob::OpenOld => self.on_old_file_opened(done.result, cx),
-            GenerationJob::Serve => self.on_serve_job_done(job, done.result, cx),
+            GenerationJob::OpenOld => self.server.on_old_file_opened(done.result, cx),
+            GenerationJob::Serve => {
+                self.server.on_serve_job_done(job, done.result, &mut self.shared.stats, cx)
+            }
         }
-    }
-
-    pub fn on_base_renamed(&mut self, task: u64, cx: &mut Context) {
-        self.advance_pack_base(|base, cx| base.on_renamed(task, cx), cx);
-        self.advance_rebase_base(|base, _, cx| base.on_renamed(task, cx), cx);
     }
 
     pub fn on_job_progress(&mut self, job: u64, permille: u32, moved: u64, cx: &mut Context) {
         self.pack.on_job_progress(job, permille, moved);
-        self.on_rebase_progress(job, permille, cx);
-    }
-
-    /// The current file was truncated. The next generation's file, which followed it, may be gone.
-    pub fn on_file_truncated(&mut self, cx: &Context) {
-        if cx.file.next_file().is_none() {
-            self.pack.on_next_file_removed();
+        if self.rebase.build_job() == Some(job) || self.is_base_fetch_job(job) {
+            self.shared.stats.set_progress_permille(permille, cx.now);
         }
     }
 
+    fn is_base_fetch_job(&self, job: u64) -> bool {
+        self.base_fetch().and_then(BaseFetch::running_job) == Some(job)
+    }
+
+    // ---- what others are told ----
+
+    /// Whether this node is moving to another generation, or fetching transactions that are missing from its file.
+    pub fn is_rebasing_or_fetching(&self) -> bool {
+        self.is_rebasing() || self.floor.is_fetching()
+    }
+
+    /// The fetch of a restore's base counts as a rebase.
+    pub fn is_rebasing(&self) -> bool {
+        !self.rebase.is_idle() || self.pack.is_getting_restore_base()
+    }
+
+    pub fn is_fetching_tail(&self) -> bool {
+        self.floor.is_fetching() || self.rebase.is_fetching_tail()
+    }
+
+    /// What the rebase is doing, for the status; None if there is none.
+    pub fn rebase_status_text(&self, cx: &Context) -> Option<String> {
+        let progress = self.shared.stats.progress_text(cx.now);
+        self.pack
+            .restore_fetch_status_text(&progress)
+            .or_else(|| self.rebase.status_text(&progress))
+    }
+
     pub fn fill_heartbeat(&self, beat: &mut Beat, cx: &Context) {
-        beat.pack = self.pack_progress(cx);
-        beat.garbage_bytes = self.estimated_garbage_bytes(cx);
-        beat.releasable_bytes = self.old_files.releasable_bytes(cx);
-        let keeps_outdated_file = self.room_wait == Some(RoomWait::Orphans);
-        beat.pack_space = self.space.report().map(|it| SpaceReport { keeps_outdated_file, ..it });
+        beat.pack = self.pack.progress(&self.shared, cx);
+        beat.garbage_bytes = self.shared.garbage.bytes(cx);
+        beat.releasable_bytes = self.shared.old_files.releasable_bytes(cx);
+        let keeps_outdated_file = self.rebase.keeps_outdated_file();
+        beat.pack_space =
+            self.space.report().map(|report| SpaceReport { keeps_outdated_file, ..report });
     }
 
     pub fn fill_node_report(&self, report: &mut NodeReport, cx: &Context) {
-        report.rebase = self.last_rebase_summary.clone().unwrap_or_default();
-        report.rebases = Some(self.rebase_stats.report(cx.now));
-        report.discarded_base = self.discarded_bases.report(cx);
-        self.old_files.fill_node_report(report);
+        report.rebase = self.shared.stats.last_summary().to_owned();
+        report.rebases = Some(self.shared.stats.report(cx.now));
+        report.discarded_base = self.shared.discarded_bases.report(cx);
+        self.shared.old_files.fill_node_report(report);
     }
 }
 

@@ -94,8 +94,7 @@ impl Core {
     }
 
     fn announce_flip(&mut self, built: bool) {
-        let generation = self.cx.file.generation();
-        self.generations.note_rebased(generation, built, &mut self.cx);
+        self.generations.note_rebased(built, &self.cx);
         self.role.send_hello_to_master(&mut self.cx);
         self.role.report_position_if_fenced(&mut self.cx);
     }

@@ -32,8 +32,8 @@ pub enum GenerationJob {
     Mark,
     /// Builds or opens a new base, for a pack or a rebase.
     NewBase,
-    /// Compares an unfinished base with its list of blocks.
-    CheckPartial,
+    /// Compares an unfinished base with its list of blocks, or opens a fetched one.
+    BaseFetch,
     /// Opens an older file for other nodes.
     OpenOld,
     /// Reads or hashes blocks for other nodes.

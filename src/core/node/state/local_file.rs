@@ -295,6 +295,12 @@ pub fn assert_positions_within_file(cx: &Context) {
     );
 }
 
+/// The newest transaction that a job may read: it is committed, and durable on this node.
+pub fn settled_seq(cx: &Context) -> Seq {
+    let durable = cx.file.durable().seq;
+    if !mutant!(UncommittedPacked) { cx.file.committed().min(durable) } else { durable }
+}
+
 /// Whether this node's file has the generation and the base that were elected last.
 pub fn has_elected_file(cx: &Context) -> bool {
     let elected = cx.control.generation().map(|current| (current.number, current.base_hash));

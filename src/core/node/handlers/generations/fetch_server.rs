@@ -12,8 +12,10 @@ use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
 
+use super::names::find_generation_file;
+use super::old_files::OldFiles;
+use super::rebase_stats::RebaseStats;
 use crate::control::Refusal;
-use crate::node::handlers::generations::GenerationHandler;
 use crate::node::state::{
     BlockListState, Context, FETCH_BYTES_MAX, GenerationJob, HandlerResult, ServedFile,
     VisibleExtent, jobs, local_file,
@@ -31,12 +33,15 @@ const QUEUED_READS_MAX: usize = 64;
 /// Number of hashes in one message: 160 KiB.
 const HASHES_PER_MESSAGE: usize = 8192;
 
-/// Reads of bases for other nodes: those in progress, and those that wait.
+/// The work for other nodes: reads of bases, in progress or waiting, and the opening of an older file.
 #[derive(Default, Serialize, Deserialize)]
-pub struct BaseFetchServer {
+pub struct FileServer {
     /// By job: the node that asked, and the answer without its data.
     replies_by_read_job: BTreeMap<u64, (NodeId, pb::FetchReply)>,
     queued_reads: VecDeque<(NodeId, pb::FetchReply, ReadBlockJob)>,
+    /// The job that opens an older file, and the file's generation and name.
+    old_file_open_job: Option<(u64, Generation, String)>,
+    old_file_failed_to_open: Option<String>,
 }
 
 /// The end of the transaction after `seq`, if other nodes may have it.
@@ -70,7 +75,7 @@ fn on_block_hashes_computed(generation: Generation, blocks: BaseBlockHashes, cx:
     cx.file.set_block_list_state(generation, base, BlockListState::Here(Arc::new(blocks)));
 }
 
-impl GenerationHandler {
+impl FileServer {
     /// Answers a peer's probe: whether this node has a file, and where it differs. If the file is of an older
     /// generation, it is opened for the peer's next attempt.
     pub fn on_probe(&mut self, from: NodeId, probe: pb::Probe, cx: &mut Context) -> HandlerResult {
@@ -113,8 +118,8 @@ impl GenerationHandler {
                 let len = len.min(shelf.base_end() - fetch.offset);
                 let read =
                     ReadBlockJob { file_name: shelf.name().to_string(), offset: fetch.offset, len };
-                if self.fetch_server.queued_reads.len() < QUEUED_READS_MAX {
-                    self.fetch_server.queued_reads.push_back((from, reply, read));
+                if self.queued_reads.len() < QUEUED_READS_MAX {
+                    self.queued_reads.push_back((from, reply, read));
                 }
                 self.start_queued_peer_reads(cx);
                 return Ok(());
@@ -135,11 +140,11 @@ impl GenerationHandler {
     }
 
     fn start_queued_peer_reads(&mut self, cx: &mut Context) {
-        while self.fetch_server.replies_by_read_job.len() < CONCURRENT_READS_MAX
-            && let Some((from, reply, read)) = self.fetch_server.queued_reads.pop_front()
+        while self.replies_by_read_job.len() < CONCURRENT_READS_MAX
+            && let Some((from, reply, read)) = self.queued_reads.pop_front()
         {
             let job = jobs::start_job(GenerationJob::Serve, Job::Read(read), cx);
-            self.fetch_server.replies_by_read_job.insert(job, (from, reply));
+            self.replies_by_read_job.insert(job, (from, reply));
         }
     }
 
@@ -182,11 +187,17 @@ impl GenerationHandler {
         Ok(())
     }
 
-    pub fn on_serve_job_done(&mut self, job: u64, result: JobResult, cx: &mut Context) {
-        if let Some((to, mut reply)) = self.fetch_server.replies_by_read_job.remove(&job) {
+    pub fn on_serve_job_done(
+        &mut self,
+        job: u64,
+        result: JobResult,
+        stats: &mut RebaseStats,
+        cx: &mut Context,
+    ) {
+        if let Some((to, mut reply)) = self.replies_by_read_job.remove(&job) {
             match result {
                 Ok(JobOutcome::Read(bytes)) => {
-                    self.rebase_stats.count_base_bytes_served(bytes.len() as u64);
+                    stats.count_base_bytes_served(bytes.len() as u64);
                     reply.data = bytes;
                 }
                 Ok(_) => {}
@@ -210,41 +221,74 @@ impl GenerationHandler {
         }
     }
 
-    /// The files that tools may copy, newest generation first.
-    pub fn files_tools_may_copy(
-        &self,
-        extent: VisibleExtent,
-        cx: &Context,
-    ) -> Result<Vec<ServedFile>, Refusal> {
-        local_file::check_tools_may_copy(extent, cx)?;
-        let len = match extent {
-            VisibleExtent::Held if !mutant!(StaleOnlyCommitted) => cx.file.durable().offset,
-            VisibleExtent::Held => cx.file.durable_committed_end().1,
-            VisibleExtent::Committed if mutant!(CopyUncommitted) => cx.file.durable().offset,
-            VisibleExtent::Committed => {
-                // A copy continues while this node is on its way to a newer generation.
-                let record = cx.control.generation_record(cx.file.generation());
-                if record.is_none_or(|record| record.base_hash != cx.file.base_hash()) {
-                    let name = &cx.setup.me.name;
-                    return Err(format!("{name} lacks the cluster's file: ask another node").into());
-                }
-                cx.file.durable_committed_end().1
-            }
-        };
-        let generation = cx.file.generation();
-        let name = cx.file.shelf().name().to_owned();
-        let mut files = vec![ServedFile { generation, name, visible_bytes: len }];
-        let older = self.old_files.iter_files().filter(|(old, ..)| *old < generation);
-        for (generation, name, len) in older {
-            let visible_bytes = match extent {
-                VisibleExtent::Committed => cx.file.committed_end_of_old(generation).unwrap_or(len),
-                VisibleExtent::Held => len,
-            };
-            files.push(ServedFile { generation, name: name.to_owned(), visible_bytes });
+    /// Opens the file of an older generation that is still on the disk, for a node that will ask again. Returns false
+    /// if asking again is useless: there is no such file, it could not be opened at the last attempt, or it is open and
+    /// not what the node wants.
+    fn open_old(&mut self, generation: Generation, base_hash: &[u8], cx: &mut Context) -> bool {
+        if generation >= cx.file.generation() {
+            return false;
         }
-        files.sort_by_key(|file| std::cmp::Reverse(file.generation));
-        Ok(files)
+        let Some(name) = find_generation_file(generation, base_hash, cx) else { return false };
+        if cx.file.old_shelves().get(&generation).is_some_and(|old| old.name() == name) {
+            return false; // it has another base, or this node serves no files now
+        }
+        let may_open = self.old_file_failed_to_open.as_ref() != Some(&name);
+        if self.old_file_open_job.is_none() {
+            let job = jobs::start_job(GenerationJob::OpenOld, Job::Open(name.clone()), cx);
+            self.old_file_open_job = Some((job, generation, name));
+        }
+        may_open
     }
+
+    pub fn on_old_file_opened(&mut self, result: JobResult, cx: &mut Context) {
+        let Some((_, generation, name)) = self.old_file_open_job.take() else { return };
+        self.old_file_failed_to_open.take_if(|unopened| *unopened == name);
+        match result {
+            Ok(JobOutcome::Opened(opened)) => cx.file.add_old_shelf(generation, opened.shelf),
+            Ok(_) => {}
+            Err(error) => {
+                slog::warn!(cx.log, "an older generation can't be served";
+                    "generation" => generation.0, "error" => %error);
+                self.old_file_failed_to_open = Some(name);
+            }
+        }
+    }
+}
+
+/// The files that tools may copy, newest generation first.
+pub fn files_tools_may_copy(
+    extent: VisibleExtent,
+    old_files: &OldFiles,
+    cx: &Context,
+) -> Result<Vec<ServedFile>, Refusal> {
+    local_file::check_tools_may_copy(extent, cx)?;
+    let len = match extent {
+        VisibleExtent::Held if !mutant!(StaleOnlyCommitted) => cx.file.durable().offset,
+        VisibleExtent::Held => cx.file.durable_committed_end().1,
+        VisibleExtent::Committed if mutant!(CopyUncommitted) => cx.file.durable().offset,
+        VisibleExtent::Committed => {
+            // A copy continues while this node is on its way to a newer generation.
+            let record = cx.control.generation_record(cx.file.generation());
+            if record.is_none_or(|record| record.base_hash != cx.file.base_hash()) {
+                let name = &cx.setup.me.name;
+                return Err(format!("{name} lacks the cluster's file: ask another node").into());
+            }
+            cx.file.durable_committed_end().1
+        }
+    };
+    let generation = cx.file.generation();
+    let name = cx.file.shelf().name().to_owned();
+    let mut files = vec![ServedFile { generation, name, visible_bytes: len }];
+    let older = old_files.iter_files().filter(|(old, ..)| *old < generation);
+    for (generation, name, len) in older {
+        let visible_bytes = match extent {
+            VisibleExtent::Committed => cx.file.committed_end_of_old(generation).unwrap_or(len),
+            VisibleExtent::Held => len,
+        };
+        files.push(ServedFile { generation, name: name.to_owned(), visible_bytes });
+    }
+    files.sort_by_key(|file| std::cmp::Reverse(file.generation));
+    Ok(files)
 }
 
 #[cfg(test)]

@@ -1,7 +1,6 @@
-//! The files that a node can do without, if its start finds no space. `full_disk` does the same for a running node.
+//! The files that a node can do without, if its start finds no space. `space` does the same for a running node.
 
-use super::base_fetch::is_partial;
-use super::is_building;
+use super::names::{is_building, is_partial};
 use crate::control::State;
 use crate::datadir::rescue;
 use crate::storage::task::{AMNESIAC, CURRENT, RECOVERING, REJOINING, generation_of};

@@ -1,21 +1,22 @@
-//! The steps that turn a new base into an open file. Packs and rebases use the same steps:
+//! Turns this node's own file into an open base. Packs and rebases use the same steps:
 //!
-//! * A job builds the base from this node's own file. When it is known to be the agreed one, the disk gives it its
-//!   final name. Then another job reads it back and opens it.
-//! * A base that was fetched (`base_fetch`) is opened and verified first, and then gets its final name.
+//! ```text
+//! Building --on_job_done--> Built --accept--> Naming --on_renamed--> Opening --on_job_done--> BaseEvent::Open
+//! ```
 //!
 //! The open file then follows the current one (`local_file::follow`) until the flip. Nothing here decides when to
-//! begin, or what to do after a failure: `packing` and `rebase` do.
+//! begin, whether a base is the agreed one, or what to do after a failure: `packing` and `rebase` do.
 
+use std::mem;
 use std::sync::Arc;
 
 use packmaster_proto::control::RestoreSource;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
+use super::names::{file_name, find_generation_file, is_building, temporary_base_name};
+use super::stage::Stage;
 use crate::control::GenerationRecord;
-use crate::node::handlers::generations::base_fetch::partial_name;
-use crate::node::handlers::generations::{file_name, find_generation_file, temporary_base_name};
 use crate::node::state::{Context, DiskTaskPurpose, GenerationJob, JobDone, jobs, local_file};
 use crate::pack::{
     BaseBlockHashes, BuildBaseJob, FinishedBase, Job, JobError, JobOutcome, JobResult,
@@ -24,21 +25,19 @@ use crate::pack::{
 use crate::shelf::{Shelf, ShelfError};
 use crate::storage::DiskError;
 use crate::storage::task::{DiskTask, upload_name};
-use crate::types::{Chain, Generation, NodeId, Seq};
+use crate::types::{Chain, Generation, Seq};
 
-/// The stage that a new base has reached. `Built` waits until the base is known to be the agreed one. The other stages
-/// wait for a job or for the disk.
 #[derive(Serialize, Deserialize)]
-pub enum NewBaseStage {
+enum NewBaseStage {
     Building {
         job: u64,
     },
-    /// The base is complete, and still has the temporary name of its job.
+    /// The base is complete, and has the temporary name of its job until it is known to be the agreed one.
     Built {
         file: String,
         built: FinishedBase,
     },
-    /// The disk is renaming the base to its final name. `removed`: the objects that the base no longer contains.
+    /// The disk is renaming the base to its final name. `removed_oids`: the objects that the base no longer contains.
     Naming {
         task: u64,
         name: String,
@@ -49,26 +48,33 @@ pub enum NewBaseStage {
         name: String,
         removed_oids: RoaringTreemap,
     },
-    /// A job reads back a base that was fetched. `lister` has sent the list of its blocks.
-    Verifying {
-        job: u64,
-        block_hashes: Arc<BaseBlockHashes>,
-        block_list_sender: NodeId,
-    },
-    /// The disk is renaming a fetched base to its final name.
-    NamingFetched {
-        task: u64,
-        shelf: Box<Shelf>,
-    },
 }
 
-/// What has become of a base after a job or a disk task.
-pub enum BaseStepOutcome {
-    Pending(NewBaseStage),
-    /// The base is open under its final name. `removed` is None if the base was fetched.
+impl Stage for NewBaseStage {
+    fn may_become(&self, next: &NewBaseStage) -> bool {
+        use NewBaseStage::{Building, Built, Naming, Opening};
+        matches!(
+            (self, next),
+            (Building { .. }, Built { .. })
+                | (Built { .. }, Naming { .. })
+                | (Naming { .. }, Opening { .. })
+        )
+    }
+}
+
+/// A base that this node makes from its own files.
+#[derive(Serialize, Deserialize)]
+pub struct NewBase {
+    stage: NewBaseStage,
+}
+
+/// What has become of a base after its job. Every event but `Built` ends the `NewBase`.
+pub enum BaseEvent {
+    Built,
+    /// The base is open under its final name.
     Open {
         shelf: Box<Shelf>,
-        removed_oids: Option<RoaringTreemap>,
+        removed_oids: RoaringTreemap,
     },
     /// The build has read a damaged block of this node's file. It can begin again after the repair.
     Damaged(JobError),
@@ -77,23 +83,19 @@ pub enum BaseStepOutcome {
         /// The disk has returned other bytes than were written, so a fetched base would fare no better.
         is_fault_of_disk: bool,
     },
-    /// `lister`: if the base was fetched, the node that has sent the list of its blocks.
-    Failed {
-        why: BaseDefect,
-        lister: Option<NodeId>,
-    },
+    Failed(BaseDefect),
 }
 
-impl NewBaseStage {
+impl NewBase {
     /// Starts to build `generation`, whose pack marked at `p` and has its cut at `f`. The build skips examined damage.
-    pub fn start_build(generation: Generation, p: Seq, f: Seq, cx: &mut Context) -> NewBaseStage {
+    pub fn start_build(generation: Generation, p: Seq, f: Seq, cx: &mut Context) -> NewBase {
         let job = cx.jobs.allocate_job_id();
         let file = cx.file.shelf().name().to_string();
         let build = BuildBaseJob::new(file, generation, p, f, temporary_base_name(job))
             .skipping_damage(local_file::damage_map_at(p, cx));
         let work = Job::Build(build.with_blocks(cx.setup.block_bytes));
         jobs::start_job_with_id(job, GenerationJob::NewBase, work, cx);
-        NewBaseStage::Building { job }
+        NewBase { stage: NewBaseStage::Building { job } }
     }
 
     /// Starts to build `generation`, which a restore has sealed at `cut`. None if this node has no file with that
@@ -103,7 +105,7 @@ impl NewBaseStage {
         generation: Generation,
         cut: Seq,
         cx: &mut Context,
-    ) -> Option<NewBaseStage> {
+    ) -> Option<NewBase> {
         let file = restore_source_file(source, cx)?;
         let shelf = cx.file.shelf();
         let chain = if source.generation == 0 { None } else { Chain::from_slice(&source.chain) };
@@ -116,126 +118,94 @@ impl NewBaseStage {
         let build = BuildBaseJob::restore(file, generation, past, temporary_base_name(job));
         let work = Job::Build(build.with_blocks(cx.setup.block_bytes));
         jobs::start_job_with_id(job, GenerationJob::NewBase, work, cx);
-        Some(NewBaseStage::Building { job })
-    }
-
-    /// Starts to verify a fetched base, all of whose blocks are durable.
-    pub fn start_verifying_fetched(
-        record: &GenerationRecord,
-        block_hashes: Arc<BaseBlockHashes>,
-        block_list_sender: NodeId,
-        cx: &mut Context,
-    ) -> NewBaseStage {
-        let work = Job::Open(partial_name(record.number, record.base_hash));
-        let job = jobs::start_job(GenerationJob::NewBase, work, cx);
-        NewBaseStage::Verifying { job, block_hashes, block_list_sender }
+        Some(NewBase { stage: NewBaseStage::Building { job } })
     }
 
     /// The job of this base has ended. `elected`: the record of its generation, which exists only after the pack.
-    pub fn on_job_done(
-        self,
-        done: JobDone,
-        elected: Option<&GenerationRecord>,
-        cx: &mut Context,
-    ) -> BaseStepOutcome {
-        match (self, done.result) {
-            (NewBaseStage::Building { job }, Ok(JobOutcome::Built(built))) => {
-                BaseStepOutcome::Pending(NewBaseStage::Built {
-                    file: temporary_base_name(job),
-                    built,
-                })
+    pub fn on_job_done(&mut self, done: JobDone, elected: Option<&GenerationRecord>) -> BaseEvent {
+        if let NewBaseStage::Opening { removed_oids, .. } = &mut self.stage {
+            return match check_opened_base(done.result, elected) {
+                Ok(shelf) => BaseEvent::Open { shelf, removed_oids: mem::take(removed_oids) },
+                Err(why) => BaseEvent::Failed(why),
+            };
+        }
+        match done.result {
+            Ok(JobOutcome::Built(built)) => {
+                let file = temporary_base_name(done.job_id);
+                self.stage.enter(NewBaseStage::Built { file, built });
+                BaseEvent::Built
             }
-            (NewBaseStage::Building { .. }, Err(JobError::BuildsDiffer)) => {
-                BaseStepOutcome::Wrong { is_fault_of_disk: false }
-            }
-            (NewBaseStage::Building { .. }, Err(error)) if is_output_corrupt(&error) => {
-                BaseStepOutcome::Wrong { is_fault_of_disk: true }
-            }
-            (NewBaseStage::Building { .. }, Err(error)) if done.has_hit_damaged_block => {
-                BaseStepOutcome::Damaged(error)
-            }
-            (NewBaseStage::Opening { removed_oids, .. }, result) => {
-                match check_opened_base(result, elected) {
-                    Ok(shelf) => BaseStepOutcome::Open { shelf, removed_oids: Some(removed_oids) },
-                    Err(why) => BaseStepOutcome::Failed { why, lister: None },
-                }
-            }
-            (NewBaseStage::Verifying { block_hashes, block_list_sender, .. }, result) => {
-                let block_hashes = Some(block_hashes).filter(|blocks| !blocks.is_empty());
-                match check_opened_base(result, elected) {
-                    Ok(mut shelf) => {
-                        let &GenerationRecord { number, base_hash, .. } =
-                            elected.expect("only elected generations are fetched");
-                        let from = partial_name(number, base_hash);
-                        let (task, name) = give_name(from, number, base_hash, block_hashes, cx);
-                        shelf.set_name(&name);
-                        BaseStepOutcome::Pending(NewBaseStage::NamingFetched { task, shelf })
-                    }
-                    Err(why) => BaseStepOutcome::Failed {
-                        why,
-                        lister: block_hashes.and(Some(block_list_sender)),
-                    },
-                }
-            }
-            (_, Err(error)) => BaseStepOutcome::Failed { why: error.into(), lister: None },
-            (base, Ok(_)) => BaseStepOutcome::Pending(base),
+            Ok(_) => BaseEvent::Failed(BaseDefect::OtherOutcome),
+            Err(JobError::BuildsDiffer) => BaseEvent::Wrong { is_fault_of_disk: false },
+            Err(error) if is_output_corrupt(&error) => BaseEvent::Wrong { is_fault_of_disk: true },
+            Err(error) if done.has_hit_damaged_block => BaseEvent::Damaged(error),
+            Err(error) => BaseEvent::Failed(error.into()),
         }
     }
 
     /// Gives the built base its final name, now that it is known to be the agreed one.
-    pub fn rename_agreed_base(
-        file: String,
-        built: FinishedBase,
-        generation: Generation,
-        cx: &mut Context,
-    ) -> NewBaseStage {
-        let (task, name) = give_name(file, generation, built.base_hash, built.blocks, cx);
-        NewBaseStage::Naming { task, name, removed_oids: built.removed }
+    pub fn accept(&mut self, cx: &mut Context) {
+        let NewBaseStage::Built { file, built } = &mut self.stage else { return };
+        let blocks = built.blocks.take();
+        let (task, name) =
+            give_name(mem::take(file), built.generation, built.base_hash, blocks, cx);
+        let removed_oids = mem::take(&mut built.removed);
+        self.stage.enter(NewBaseStage::Naming { task, name, removed_oids });
     }
 
-    /// The disk has renamed a file. The rename is recognised by its task number, not by the name: a slow disk may only
-    /// now have renamed an earlier file to the same name, and will remove that file next.
-    pub fn on_renamed(self, done: u64, cx: &mut Context) -> BaseStepOutcome {
-        match self {
-            NewBaseStage::Naming { task, name, removed_oids } if task == done => {
-                let job = jobs::start_job(GenerationJob::NewBase, Job::Open(name.clone()), cx);
-                BaseStepOutcome::Pending(NewBaseStage::Opening { job, name, removed_oids })
-            }
-            NewBaseStage::NamingFetched { task, shelf } if task == done => {
-                BaseStepOutcome::Open { shelf, removed_oids: None }
-            }
-            other => BaseStepOutcome::Pending(other),
+    /// The disk has renamed a file. Returns whether it was this base, which is then opened.
+    ///
+    /// The rename is recognised by its task number, not by the name: a slow disk may only now have renamed an earlier
+    /// file to the same name, and will remove that file next.
+    pub fn on_renamed(&mut self, done: u64, cx: &mut Context) -> bool {
+        let NewBaseStage::Naming { task, name, removed_oids } = &mut self.stage else {
+            return false;
+        };
+        if *task != done {
+            return false;
         }
+        let (name, removed_oids) = (mem::take(name), mem::take(removed_oids));
+        let job = jobs::start_job(GenerationJob::NewBase, Job::Open(name.clone()), cx);
+        self.stage.enter(NewBaseStage::Opening { job, name, removed_oids });
+        true
+    }
+
+    pub fn is_building(&self) -> bool {
+        matches!(self.stage, NewBaseStage::Building { .. })
+    }
+
+    /// The base and its temporary name, while it waits to be accepted.
+    pub fn built(&self) -> Option<(&FinishedBase, &str)> {
+        let NewBaseStage::Built { file, built } = &self.stage else { return None };
+        Some((built, file))
     }
 
     pub fn running_job(&self) -> Option<u64> {
-        match self {
-            NewBaseStage::Building { job }
-            | NewBaseStage::Opening { job, .. }
-            | NewBaseStage::Verifying { job, .. } => Some(*job),
-            NewBaseStage::Built { .. }
-            | NewBaseStage::Naming { .. }
-            | NewBaseStage::NamingFetched { .. } => None,
+        match self.stage {
+            NewBaseStage::Building { job } | NewBaseStage::Opening { job, .. } => Some(job),
+            NewBaseStage::Built { .. } | NewBaseStage::Naming { .. } => None,
         }
     }
 
     /// The base is not needed any more: ends its job and removes its file.
-    pub fn cancel(self, cx: &mut Context) {
+    pub fn cancel(&self, cx: &mut Context) {
         if let Some(job) = self.running_job() {
             jobs::cancel_job(job, cx);
         }
-        match self {
+        match &self.stage {
             // The job removes its unfinished file.
             NewBaseStage::Building { .. } => {}
-            // A later fetch continues with this file, or removes it.
-            NewBaseStage::Verifying { .. } => {}
-            NewBaseStage::NamingFetched { shelf, .. } => {
-                local_file::remove_files(vec![shelf.name().to_owned()], cx)
-            }
             NewBaseStage::Built { file: name, .. }
             | NewBaseStage::Naming { name, .. }
-            | NewBaseStage::Opening { name, .. } => local_file::remove_files(vec![name], cx),
+            | NewBaseStage::Opening { name, .. } => {
+                local_file::remove_files(vec![name.clone()], cx)
+            }
         }
+    }
+
+    #[cfg(test)]
+    pub fn built_for_test(file: String, built: FinishedBase) -> NewBase {
+        NewBase { stage: NewBaseStage::Built { file, built } }
     }
 }
 
@@ -258,7 +228,7 @@ pub enum BaseDefect {
     #[error("the base is {found} instead of {wanted}")]
     Other { found: Chain, wanted: Chain },
     #[error("the verification had another result")]
-    NotOpened,
+    OtherOutcome,
     #[error(transparent)]
     Job(#[from] JobError),
 }
@@ -287,7 +257,7 @@ impl BaseDefect {
 }
 
 fn is_output_file(path: &str) -> bool {
-    path.rsplit('/').next().is_some_and(super::is_building)
+    path.rsplit('/').next().is_some_and(is_building)
 }
 
 fn is_output_corrupt(error: &JobError) -> bool {
@@ -299,11 +269,11 @@ fn is_output_corrupt(error: &JobError) -> bool {
 }
 
 /// Returns the opened base, or an error if a different base was elected.
-fn check_opened_base(
+pub fn check_opened_base(
     result: JobResult,
     elected: Option<&GenerationRecord>,
 ) -> Result<Box<Shelf>, BaseDefect> {
-    let JobOutcome::Opened(opened) = result? else { return Err(BaseDefect::NotOpened) };
+    let JobOutcome::Opened(opened) = result? else { return Err(BaseDefect::OtherOutcome) };
     let found = opened.shelf.base_hash();
     match elected.map(|record| record.base_hash) {
         Some(wanted) if opened.torn.is_some() || found != wanted => {
@@ -314,7 +284,7 @@ fn check_opened_base(
 }
 
 /// Gives a base its final name, and keeps the list of its blocks. Returns the disk task and the name.
-fn give_name(
+pub fn give_name(
     from: String,
     generation: Generation,
     base_hash: Chain,

@@ -4,13 +4,18 @@
 //! The directory itself shows which files exist, so leftovers are found even after a crash: their generation does not
 //! exist yet, or another base was agreed for it. They are not removed during a pack or a rebase, which could use them.
 
+mod pending_space;
+mod release;
+
 use packmaster_proto::control::{NodeReport, OldFile, ReleasedFile, RetentionClass};
 use serde::{Deserialize, Serialize};
 
-use super::pending_space::PendingSpace;
-use super::{GenerationHandler, generation_of_file, is_cancelled_pack_leftover};
+use self::pending_space::PendingSpace;
+pub use self::release::SpaceNeed;
+use super::discarded_base::DiscardedBases;
+use super::names::{generation_of_file, is_cancelled_pack_leftover};
 use crate::delays::{OLD_FILES_EVERY_MS, RetryTimer};
-use crate::node::state::{Context, WaitingCommits, archive, local_file, peers, way_back};
+use crate::node::state::{Context, archive, local_file, peers, way_back};
 use crate::policy::keep::{
     KeepReason, MemberGeneration, OldGenerationSize, RetentionInputs, retention_class_of, why_kept,
 };
@@ -26,26 +31,26 @@ pub struct OldFiles {
     /// The generation of which the directory then had a disputed base.
     disputed_generation: Option<Generation>,
     /// Oldest first.
-    pub(super) files: Vec<RetainedFile>,
-    pub(super) space_being_freed: PendingSpace,
+    files: Vec<RetainedFile>,
+    space_being_freed: PendingSpace,
     /// Until this time of the monotonic clock, a write may still get the space of a removed file.
     removal_ends_us: u64,
     /// The newest pre-restore generation that was removed to free space.
-    pub(super) newest_evicted_pre_restore: Generation,
+    newest_evicted_pre_restore: Generation,
     /// The files that were removed to free space, oldest first.
-    pub(super) removed_for_space: Vec<ReleasedFile>,
+    removed_for_space: Vec<ReleasedFile>,
 }
 
 /// A data file of an older generation that is still on the disk.
 #[derive(Serialize, Deserialize)]
-pub(super) struct RetainedFile {
-    pub(super) name: String,
-    pub(super) generation: Generation,
-    pub(super) bytes: u64,
+struct RetainedFile {
+    name: String,
+    generation: Generation,
+    bytes: u64,
     /// Whether the rules of `policy::keep` keep the file.
     is_kept: bool,
     /// None if the file must not be released, or if that would free nothing.
-    pub(super) class: Option<RetentionClass>,
+    class: Option<RetentionClass>,
 }
 
 impl OldFiles {
@@ -67,7 +72,7 @@ impl OldFiles {
     }
 
     /// Decides for each file whether it is kept, and how soon it is released.
-    pub(super) fn classify_for_retention(&mut self, cx: &Context) {
+    fn classify_for_retention(&mut self, cx: &Context) {
         let others = cx.control.data_members().filter(|member| member.id != cx.setup.id);
         let mut members = Vec::from_iter(others.map(|member| {
             let beat = cx.peers.health().heartbeat(member.id);
@@ -109,16 +114,25 @@ impl OldFiles {
         }
     }
 
-    pub(super) fn record_removal(&mut self, bytes: u64, now: Now) {
+    pub fn record_removal(&mut self, bytes: u64, now: Now) {
         self.removal_ends_us = self.removal_ends_us.max(now.mono_us + 1000 * removal_ms(bytes));
     }
 
-    pub(super) fn is_removal_recent(&self, now: Now) -> bool {
+    pub fn is_removal_recent(&self, now: Now) -> bool {
         now.mono_us < self.removal_ends_us
     }
 
+    pub fn is_space_being_freed(&self) -> bool {
+        self.space_being_freed.bytes() > 0
+    }
+
+    /// The free space and the length of the files that this node is writing, measured together.
+    pub fn on_space_measured(&mut self, free_bytes: u64, own_file_bytes: u64, now: Now) {
+        self.space_being_freed.on_measured(free_bytes, own_file_bytes, now);
+    }
+
     /// Closes and deletes the files in `gone`, which the caller has already taken out of `files`.
-    pub(super) fn delete_files(&mut self, gone: Vec<RetainedFile>, cx: &mut Context) {
+    fn delete_files(&mut self, gone: Vec<RetainedFile>, cx: &mut Context) {
         let releasable = gone.iter().filter(|file| file.class.is_some());
         let bytes = releasable.map(|file| file.bytes).sum();
         self.record_removal(bytes, cx.now);
@@ -149,46 +163,43 @@ fn remove_pack_leftovers(names: &mut Vec<String>, cx: &mut Context) {
     }
 }
 
-impl GenerationHandler {
-    /// Removes the files that need not be kept, and those whose space is needed.
-    pub fn poll_old_files_and_space(&mut self, waiting: WaitingCommits, cx: &mut Context) {
-        self.scan_and_prune_old_files(cx);
-        self.poll_disk_space(waiting, cx);
-        self.release_files_for_commits(waiting, cx);
-        self.repeat_failed_append_if_due(cx);
-    }
-
+impl OldFiles {
     /// Searches the directory periodically. While this node rebases, it removes nothing but may need to release files.
-    fn scan_and_prune_old_files(&mut self, cx: &mut Context) {
-        let due = self.old_files.directory_scan_timer.is_due(OLD_FILES_EVERY_MS, cx.now);
+    pub fn scan_and_prune(
+        &mut self,
+        is_rebasing_or_fetching: bool,
+        discarded_bases: &DiscardedBases,
+        cx: &mut Context,
+    ) {
+        let due = self.directory_scan_timer.is_due(OLD_FILES_EVERY_MS, cx.now);
         let is_sound = cx.voter.quarantine().is_none() && cx.voter.unrecovered_loss().is_none();
-        let settled = local_file::has_elected_file(cx) && !self.is_rebasing_or_fetching();
+        let settled = local_file::has_elected_file(cx) && !is_rebasing_or_fetching;
         let may_need_space = cx.setup.timing.pack_gain_bytes_min.is_some();
-        let has_just_settled = settled && !self.old_files.was_settled;
+        let has_just_settled = settled && !self.was_settled;
         if !(due || has_just_settled) || !is_sound || !(settled || may_need_space) {
             return;
         }
-        self.old_files.was_settled = settled;
-        self.old_files.directory_scan_timer = RetryTimer::since(cx.now);
+        self.was_settled = settled;
+        self.directory_scan_timer = RetryTimer::since(cx.now);
         // Other code notices a disk that does not answer.
         let Ok(mut names) = cx.setup.disk.list() else { return };
         if settled && cx.control.pack().is_none() && cx.file.next_file().is_none() {
             remove_pack_leftovers(&mut names, cx);
         }
         self.refresh_old_file_list(&names, cx);
-        self.old_files.disputed_generation = self.discarded_bases.still_disputed(cx);
-        self.old_files.classify_for_retention(cx);
+        self.disputed_generation = discarded_bases.still_disputed(cx);
+        self.classify_for_retention(cx);
         if settled && cx.control.restoring().is_none() {
-            let gone = Vec::from_iter(self.old_files.files.extract_if(.., |file| !file.is_kept));
+            let gone = Vec::from_iter(self.files.extract_if(.., |file| !file.is_kept));
             if !gone.is_empty() {
-                self.old_files.delete_files(gone, cx);
+                self.delete_files(gone, cx);
             }
         }
     }
 
     fn refresh_old_file_list(&mut self, names: &[String], cx: &mut Context) {
         let current = cx.file.generation();
-        let before = std::mem::take(&mut self.old_files.files);
+        let before = std::mem::take(&mut self.files);
         for name in names.iter().filter(|name| *name != cx.file.shelf().name()) {
             // An old file does not change any more.
             let known = before.iter().find(|file| file.name == *name);
@@ -199,8 +210,8 @@ impl GenerationHandler {
             let bytes = known.map_or_else(measured, |file| file.bytes);
             let file =
                 RetainedFile { name: name.clone(), generation, bytes, is_kept: true, class: None };
-            self.old_files.files.push(file);
+            self.files.push(file);
         }
-        self.old_files.files.sort_by_key(|file| file.generation);
+        self.files.sort_by_key(|file| file.generation);
     }
 }

@@ -7,49 +7,82 @@
 //! old file does not change until the new one is complete and durable. Bases are built for one generation after the
 //! other. `outdated_file` makes room for that on a tight disk.
 
+pub mod outdated_file;
+
 use packmaster_proto::control::{Beat, RebaseMethod};
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
+use self::outdated_file::{EMPTIED, RoomWait};
+use super::attempts::FailedAttempt;
+use super::base_fetch::{BaseFetch, BaseFetchEnd, BaseFetchInput};
+use super::new_base::{BaseEvent, NewBase};
+use super::rebase_stats::RebaseStats;
+use super::room::has_room_beside_base;
+use super::shared::Shared;
+use super::stage::Stage;
+use super::tail_fetch::{TailFetch, TailFetchEnd, TailFetchGoal, TailFetchInput};
 use crate::control::GenerationRecord;
-use crate::delays::{REBASE_AGAIN_MS, REBASE_AGAIN_MS_MAX};
-use crate::node::handlers::generations::new_base::{BaseStepOutcome, NewBaseStage};
-use crate::node::handlers::generations::outdated_file::{EMPTIED, has_room_beside_base};
-use crate::node::handlers::generations::tail_fetch::TailFetchGoal;
-use crate::node::handlers::generations::{GenerationHandler, find_generation_file};
+use crate::delays::REBASE_AGAIN_MS;
 use crate::node::state::{
-    Context, DiskTaskPurpose, Event, GenerationJob, NextGenerationFile, RebasedFile, jobs,
-    local_file, members, rechain_onto,
+    Context, DiskTaskPurpose, Event, HandlerResult, JobDone, NextGenerationFile, RebasedFile,
+    local_file, rechain_onto,
 };
-use crate::pack::{Job, JobError, JobOutcome, JobResult};
-use crate::policy::retry_pause::RetryPause;
+use crate::pack::JobError;
 use crate::shelf::Shelf;
 use crate::storage::task::DiskTask;
 use crate::types::{Generation, NodeId, Now, Seq, Tip};
 
-/// What this node is doing to reach the current generation.
-#[derive(Serialize, Deserialize)]
-pub enum RebaseStage {
-    /// Building the base from this node's own file, or verifying one that was fetched.
-    Making {
-        base_stage: NewBaseStage,
+/// What this node is doing to reach the current generation. Read `begin_if_outdated` first, which chooses the method,
+/// then the three methods in the order of this enum, and last `rechain_tail_onto_base`.
+#[derive(Default, Serialize, Deserialize)]
+enum RebaseStage {
+    #[default]
+    Idle,
+    /// Fetching the missing transactions of this node's generation.
+    FetchingTail(Box<TailFetch>),
+    /// Building the base from this node's own file.
+    Building {
+        base: NewBase,
         record: GenerationRecord,
     },
-    /// Fetching the missing transactions of this node's generation.
-    FetchingTail,
-    Fetching,
-    Failed {
-        why: String,
-        at: Now,
-    },
+    FetchingBase(Box<BaseFetch>),
+    Failed(FailedAttempt),
     /// Waiting for the repair of this node's own file.
     Damaged {
         since: Now,
     },
 }
 
+impl Stage for RebaseStage {
+    fn may_become(&self, next: &RebaseStage) -> bool {
+        use RebaseStage::{Building, Damaged, Failed, FetchingBase, FetchingTail, Idle};
+        matches!(
+            (self, next),
+            (
+                Idle,
+                FetchingTail(_) | Building { .. } | FetchingBase(_) | Failed(_) | Damaged { .. }
+            ) | (FetchingTail(_) | Failed(_), Idle)
+                | (Building { .. }, Idle | FetchingBase(_) | Failed(_) | Damaged { .. })
+                | (FetchingBase(_), Idle | Failed(_))
+                | (Damaged { .. }, Idle | FetchingBase(_))
+        )
+    }
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub struct Rebase {
+    stage: RebaseStage,
+    /// Why the last attempt to rebase has not begun.
+    room_wait: Option<RoomWait>,
+    /// No peer had the transactions that this node needs to reach the cut of this generation.
+    tail_failed_generation: Option<Generation>,
+    /// The restore generation whose base this node has tried to build. If the build fails, the base is fetched.
+    restore_tried_generation: Option<Generation>,
+}
+
 /// Whether this node's file is the one that the cluster had for this generation, as far as is known.
-pub(super) fn is_own_base_the_agreed_one(ours: Generation, cx: &Context) -> bool {
+fn is_own_base_the_agreed_one(ours: Generation, cx: &Context) -> bool {
     cx.control.generation_record(ours).is_none_or(|record| record.base_hash == cx.file.base_hash())
 }
 
@@ -69,163 +102,83 @@ fn preferred_fetch_source(cx: &Context) -> NodeId {
     elected.filter(|id| *id != me).or_else(any_other).unwrap_or(me)
 }
 
-impl GenerationHandler {
+impl Rebase {
+    pub fn is_idle(&self) -> bool {
+        matches!(self.stage, RebaseStage::Idle)
+    }
+
+    pub fn is_fetching_tail(&self) -> bool {
+        matches!(self.stage, RebaseStage::FetchingTail(_))
+    }
+
+    pub fn base_fetch(&self) -> Option<&BaseFetch> {
+        if let RebaseStage::FetchingBase(fetch) = &self.stage { Some(fetch) } else { None }
+    }
+
+    /// The job that builds or opens a base from this node's own file.
+    pub fn build_job(&self) -> Option<u64> {
+        if let RebaseStage::Building { base, .. } = &self.stage { base.running_job() } else { None }
+    }
+
+    pub fn keeps_outdated_file(&self) -> bool {
+        self.room_wait == Some(RoomWait::Orphans)
+    }
+
     /// What the rebase is doing, for the status; None if there is none.
-    pub fn rebase_status_text(&self, cx: &Context) -> Option<String> {
-        let progress = self.rebase_stats.progress_text(cx.now);
-        Some(match self.rebase.as_ref()? {
-            RebaseStage::Making { base_stage: NewBaseStage::Building { .. }, record } => {
+    pub fn status_text(&self, progress: &str) -> Option<String> {
+        Some(match &self.stage {
+            RebaseStage::Idle => return None,
+            RebaseStage::FetchingTail(_) => {
+                format!("rebasing: fetching the missing tail{progress}")
+            }
+            RebaseStage::Building { base, record } if base.is_building() => {
                 format!("rebasing onto generation {}: building{progress}", record.number)
             }
-            RebaseStage::FetchingTail => format!("rebasing: fetching the missing tail{progress}"),
-            RebaseStage::Fetching => format!("rebasing: fetching the base{progress}"),
-            RebaseStage::Making { .. } => format!("rebasing: verifying{progress}"),
-            RebaseStage::Failed { why, .. } => format!("can't rebase: {why}"),
+            RebaseStage::Building { .. } => format!("rebasing: verifying{progress}"),
+            RebaseStage::FetchingBase(fetch) => fetch.status_text(progress),
+            RebaseStage::Failed(attempt) => attempt.status_text(),
             RebaseStage::Damaged { .. } => {
                 "rebasing: its own file is being repaired first".to_string()
             }
         })
     }
 
-    /// Continues as soon as the file is repaired. If no node can repair it, the base is fetched.
-    fn resume_rebase_after_repair(&mut self, since: Now, cx: &mut Context) {
-        if local_file::first_suspect_offset(cx).is_none() {
-            self.rebase = None;
-        } else if local_file::nobody_repairs(cx) && cx.now.since_ms(since) >= REBASE_AGAIN_MS {
-            let current = cx.control.generation().cloned();
-            if let Some(current) = current.filter(|record| record.number > cx.file.generation()) {
-                self.start_base_fetch(current, cx);
-            }
-        }
+    pub fn on_generation_switched(&mut self) {
+        self.room_wait = None;
     }
 
-    fn on_own_file_unreadable(&mut self, why: String, cx: &mut Context) {
-        local_file::collect_suspects_from_reads(cx);
-        match local_file::first_suspect_offset(cx) {
-            Some(_) => {
-                self.rebase_stats.record_rebase_abandoned();
-                self.rebase = Some(RebaseStage::Damaged { since: cx.now });
-            }
-            None => self.fail_rebase_attempt(why, cx),
-        }
-    }
-
-    /// No peer has the missing transactions. The next attempt fetches the base instead.
-    pub fn on_tail_fetch_failed(&mut self, goal: TailFetchGoal, cx: &mut Context) {
-        if let TailFetchGoal::OldTail { .. } = goal {
-            self.tail_failed_generation = Some(cx.file.generation().next());
-        }
-    }
-
-    // ---- rebasing onto a base ----
-
-    pub(super) fn rebase_job(&self) -> Option<u64> {
-        let Some(RebaseStage::Making { base_stage, .. }) = &self.rebase else { return None };
-        base_stage.running_job()
-    }
-
-    pub fn is_rebase_job(&self, job: u64) -> bool {
-        self.rebase_job() == Some(job)
-    }
-
-    pub fn on_rebase_progress(&mut self, job: u64, permille: u32, cx: &mut Context) {
-        if self.is_rebase_job(job) || self.is_partial_check_job(job) {
-            self.rebase_stats.set_progress_permille(permille, cx.now);
-        }
-    }
-
-    /// The base could not be written. That says nothing about its source, but each further attempt is much work.
-    pub(super) fn on_rebase_output_failed(&mut self) {
-        self.restore_tried_generation = None;
-        self.unwritten_base_count = self.unwritten_base_count.saturating_add(1);
-    }
-
-    fn rebase_pause_ms(&self) -> u64 {
-        RetryPause { first_ms: REBASE_AGAIN_MS, max_ms: REBASE_AGAIN_MS_MAX }
-            .after_ms(self.unwritten_base_count.max(1))
-    }
-
-    /// Ends this attempt. The next one begins after a pause.
-    pub fn fail_rebase_attempt(&mut self, why: String, cx: &mut Context) {
-        self.rebase_stats.record_rebase_abandoned();
-        slog::error!(cx.log, "rebase failed; trying again"; "error" => &why);
-        self.rebase = Some(RebaseStage::Failed { why, at: cx.now });
-    }
-
-    /// Records that this node has reached `generation`. `built`: the base was built locally, not fetched.
-    pub fn note_rebased(&mut self, generation: Generation, built: bool, cx: &mut Context) {
-        let bytes = self.rebase_stats.record_rebase_finished(cx.now);
-        let how = if built {
-            format!("built generation {generation} locally, {bytes} bytes fetched")
-        } else {
-            format!("fetched the base of generation {generation}, {bytes} bytes")
-        };
-        slog::info!(cx.log, "rebased"; "how" => &how);
-        self.last_rebase_summary = Some(how);
-    }
-
-    // ---- serving older generations to other nodes ----
-
-    /// Opens the file of an older generation that is still on the disk, for a node that will ask again. Returns false
-    /// if asking again is useless: there is no such file, it could not be opened at the last attempt, or it is open and
-    /// not what the node wants.
-    pub fn open_old(&mut self, generation: Generation, base_hash: &[u8], cx: &mut Context) -> bool {
-        if generation >= cx.file.generation() {
-            return false;
-        }
-        let Some(name) = find_generation_file(generation, base_hash, cx) else { return false };
-        if cx.file.old_shelves().get(&generation).is_some_and(|old| old.name() == name) {
-            return false; // it has another base, or this node serves no files now
-        }
-        let may_open = self.old_file_failed_to_open.as_ref() != Some(&name);
-        if self.old_file_open_job.is_none() {
-            let job = jobs::start_job(GenerationJob::OpenOld, Job::Open(name.clone()), cx);
-            self.old_file_open_job = Some((job, generation, name));
-        }
-        may_open
-    }
-
-    pub fn on_old_file_opened(&mut self, result: JobResult, cx: &mut Context) {
-        let Some((_, generation, name)) = self.old_file_open_job.take() else { return };
-        self.old_file_failed_to_open.take_if(|unopened| *unopened == name);
-        match result {
-            Ok(JobOutcome::Opened(opened)) => cx.file.add_old_shelf(generation, opened.shelf),
-            Ok(_) => {}
-            Err(error) => {
-                slog::warn!(cx.log, "an older generation can't be served";
-                    "generation" => generation.0, "error" => %error);
-                self.old_file_failed_to_open = Some(name);
-            }
-        }
-    }
-
-    /// Begins or continues a rebase if this node's file is not the current one.
-    pub fn poll_rebase(&mut self, cx: &mut Context) {
-        if members::is_witness(cx) {
-            return;
-        }
-        self.poll_tail_fetch(cx);
-        self.poll_base_fetch(cx);
-        match &self.rebase {
-            Some(RebaseStage::FetchingTail) if self.tail_fetch.is_none() => self.rebase = None,
-            Some(RebaseStage::Failed { at, .. })
-                if cx.now.since_ms(*at) >= self.rebase_pause_ms() =>
+    /// Ends a pause that is over. Returns whether a new attempt may begin.
+    pub fn poll_pause(&mut self, shared: &mut Shared, cx: &mut Context) -> bool {
+        match &self.stage {
+            RebaseStage::Failed(attempt)
+                if shared.unwritten_bases.is_pause_over(attempt, cx.now) =>
             {
-                self.rebase = None
+                self.stage.enter(RebaseStage::Idle);
+                true
             }
-            Some(RebaseStage::Damaged { since }) => {
-                return self.resume_rebase_after_repair(*since, cx);
+            RebaseStage::Damaged { since } => {
+                self.resume_after_repair(*since, shared, cx);
+                false
             }
-            Some(_) => return,
-            None => {}
+            _ => self.is_idle(),
         }
+    }
+
+    /// Begins a rebase if this node's file is not the current one. `written_bytes`: how much of a new file is on the
+    /// disk already.
+    pub fn begin_if_outdated(
+        &mut self,
+        is_fetching_floor: bool,
+        written_bytes: u64,
+        shared: &mut Shared,
+        cx: &mut Context,
+    ) {
         let Some(current) = cx.control.generation().cloned() else { return };
         let ours = cx.file.generation();
-        let is_file_busy = cx.file.is_cutting()
-            || self.tail_fetch.is_some()
-            || cx.file.durable().seq != cx.file.tip().seq;
+        let is_file_busy =
+            cx.file.is_cutting() || is_fetching_floor || cx.file.durable().seq != cx.file.tip().seq;
         if local_file::has_elected_file(cx) {
-            return self.remove_partial_bases_once(cx);
+            return shared.past_fetches.remove_partial_bases_once(cx);
         }
         if is_file_busy || cx.voter.quarantine().is_some() {
             return;
@@ -235,10 +188,10 @@ impl GenerationHandler {
             return;
         }
         if local_file::next_is_elected(cx) {
-            return self.continue_late_rechain(cx);
+            return continue_late_rechain(cx);
         }
-        self.remove_next_generation_file(cx);
-        if !self.make_room_for_rebase(cx) {
+        local_file::remove_next_file(cx);
+        if !self.make_room_for_rebase(written_bytes, &mut shared.old_files, cx) {
             return;
         }
         let next = cx.control.generation_record(ours.next()).cloned();
@@ -252,15 +205,24 @@ impl GenerationHandler {
             && has_room
             && cx.file.shelf().name() != EMPTIED;
         match next {
-            Some(record) if can_build && !mutant!(NeedlessCopy) => self.start_rebase_to(record, cx),
-            _ => self.start_base_fetch(current, cx),
+            Some(record) if can_build && !mutant!(NeedlessCopy) => {
+                self.begin_from_own_file(record, current, shared, cx)
+            }
+            _ => self.start_base_fetch(current, shared, cx),
         }
     }
 
-    fn start_rebase_to(&mut self, record: GenerationRecord, cx: &mut Context) {
+    /// Goes on to `record`, the generation after this node's. If that is impossible, fetches the `current` base.
+    fn begin_from_own_file(
+        &mut self,
+        record: GenerationRecord,
+        current: GenerationRecord,
+        shared: &mut Shared,
+        cx: &mut Context,
+    ) {
         let at_cut = match cx.file.shelf().tip_at(record.cut_seq) {
             Ok(at_cut) => at_cut,
-            Err(error) => return self.on_own_file_unreadable(error.to_string(), cx),
+            Err(error) => return self.on_own_file_unreadable(error.to_string(), shared, cx),
         };
         if at_cut.is_some_and(|tip| tip.chain == record.cut_chain) {
             // Everything in the agreed generation is committed. A damaged block of it can only be repaired once this is
@@ -268,100 +230,159 @@ impl GenerationHandler {
             cx.file.raise_committed_seq(record.cut_seq);
             cx.emit(Event::Committed);
             slog::info!(cx.log, "rebasing: building the generation from our own file"; "generation" => record.number.0);
-            let Some(base_stage) = self.start_building_elected_base(&record, cx) else {
-                let current = cx.control.generation().expect("checked by the caller").clone();
-                return self.start_base_fetch(current, cx);
+            let Some(base) = self.start_build(&record, cx) else {
+                return self.start_base_fetch(current, shared, cx);
             };
-            self.rebase_stats.record_rebase_start(RebaseMethod::Local, record.number, cx.now);
-            self.rebase_stats.set_progress("build", 0, cx.file.tip().offset, cx.now);
-            self.rebase = Some(RebaseStage::Making { base_stage, record });
+            shared.stats.record_rebase_start(RebaseMethod::Local, record.number, cx.now);
+            shared.stats.set_progress("build", 0, cx.file.tip().offset, cx.now);
+            self.stage.enter(RebaseStage::Building { base, record });
         } else if self.tail_failed_generation == Some(record.number) {
             self.tail_failed_generation = None;
-            let current = cx.control.generation().expect("checked by the caller").clone();
-            self.start_base_fetch(current, cx);
+            self.start_base_fetch(current, shared, cx);
         } else {
-            slog::info!(cx.log, "rebasing: fetching what our generation lacks up to the cut";
-                "from_seq" => cx.file.tip().seq.0, "cut" => record.cut_seq.0);
-            let generation = cx.file.generation();
-            let base_hash = cx.file.base_hash();
-            let goal =
-                TailFetchGoal::OldTail { cut_seq: record.cut_seq, cut_chain: record.cut_chain };
-            self.start_tail_fetch(goal, generation, base_hash, preferred_fetch_source(cx), cx);
-            self.rebase_stats.record_rebase_start(RebaseMethod::Tail, record.number, cx.now);
-            self.rebase = Some(RebaseStage::FetchingTail);
+            self.start_tail_fetch(&record, &mut shared.stats, cx);
         }
         cx.request_heartbeat();
     }
 
-    /// Starts to build the base of an elected generation. None if a restore has made the generation, and this node
-    /// cannot read the earlier state.
-    fn start_building_elected_base(
+    // ---- fetching the tail ----
+
+    fn start_tail_fetch(
         &mut self,
         record: &GenerationRecord,
+        stats: &mut RebaseStats,
         cx: &mut Context,
-    ) -> Option<NewBaseStage> {
+    ) {
+        slog::info!(cx.log, "rebasing: fetching what our generation lacks up to the cut";
+            "from_seq" => cx.file.tip().seq.0, "cut" => record.cut_seq.0);
+        let (generation, base_hash) = (cx.file.generation(), cx.file.base_hash());
+        let goal = TailFetchGoal::OldTail { cut_seq: record.cut_seq, cut_chain: record.cut_chain };
+        let fetch = TailFetch::start(goal, generation, base_hash, preferred_fetch_source(cx), cx);
+        stats.record_rebase_start(RebaseMethod::Tail, record.number, cx.now);
+        self.stage.enter(RebaseStage::FetchingTail(Box::new(fetch)));
+    }
+
+    /// After the fetch, the next attempt builds the base. If no peer had the transactions, it fetches the base.
+    pub fn step_tail_fetch(
+        &mut self,
+        input: TailFetchInput,
+        stats: &mut RebaseStats,
+        cx: &mut Context,
+    ) -> HandlerResult {
+        let RebaseStage::FetchingTail(fetch) = &mut self.stage else { return Ok(()) };
+        let Some(end) = fetch.step(input, stats, cx)? else { return Ok(()) };
+        if end == TailFetchEnd::GivenUp {
+            self.tail_failed_generation = Some(cx.file.generation().next());
+        }
+        self.stage.enter(RebaseStage::Idle);
+        Ok(())
+    }
+
+    // ---- building the base ----
+
+    /// None if a restore has made the generation, and this node cannot read the earlier state.
+    fn start_build(&mut self, record: &GenerationRecord, cx: &mut Context) -> Option<NewBase> {
         let GenerationRecord { number, pack_seq, cut_seq, .. } = *record;
         let restore = cx.control.restore_of(number);
         let Some(source) = restore.and_then(|restore| restore.source.clone()) else {
-            return Some(NewBaseStage::start_build(number, pack_seq, cut_seq, cx));
+            return Some(NewBase::start_build(number, pack_seq, cut_seq, cx));
         };
         let is_first_try = self.restore_tried_generation.replace(number) != Some(number);
-        is_first_try.then(|| NewBaseStage::start_restore_build(&source, number, cut_seq, cx))?
+        is_first_try.then(|| NewBase::start_restore_build(&source, number, cut_seq, cx))?
     }
 
-    /// Applies `step` to the rebase's new base, if there is one, and acts on the result.
-    pub fn advance_rebase_base(
+    pub fn on_build_job_done(&mut self, done: JobDone, shared: &mut Shared, cx: &mut Context) {
+        let RebaseStage::Building { base, record } = &mut self.stage else { return };
+        let record = record.clone();
+        match base.on_job_done(done, Some(&record)) {
+            BaseEvent::Built => self.compare_with_elected_base(record, shared, cx),
+            BaseEvent::Open { shelf, removed_oids } => {
+                self.stage.enter(RebaseStage::Idle);
+                self.rechain_tail_onto_base(*shelf, record, Some(removed_oids), shared, cx);
+            }
+            BaseEvent::Wrong { is_fault_of_disk } => {
+                shared.discarded_bases.on_wrong_base(record.number, cx);
+                if is_fault_of_disk {
+                    self.fail_for_unwritten_base(JobError::BuildsDiffer.to_string(), shared, cx);
+                } else {
+                    self.start_base_fetch(record, shared, cx);
+                }
+            }
+            BaseEvent::Damaged(error) => self.on_own_file_unreadable(error.to_string(), shared, cx),
+            BaseEvent::Failed(why) if why.output_file_error().is_some() => {
+                self.fail_for_unwritten_base(why.to_string(), shared, cx)
+            }
+            BaseEvent::Failed(why) => self.fail(why.to_string(), shared, cx),
+        }
+    }
+
+    fn compare_with_elected_base(
         &mut self,
-        step: impl FnOnce(NewBaseStage, &GenerationRecord, &mut Context) -> BaseStepOutcome,
+        record: GenerationRecord,
+        shared: &mut Shared,
         cx: &mut Context,
     ) {
-        let making = self.rebase.take_if(|rebase| matches!(rebase, RebaseStage::Making { .. }));
-        let Some(RebaseStage::Making { base_stage, record }) = making else { return };
-        let is_early =
-            cx.control.generation().is_some_and(|current| current.number < record.number);
-        match step(base_stage, &record, cx) {
-            BaseStepOutcome::Pending(NewBaseStage::Built { file, built }) => {
-                if built.base_hash != record.base_hash {
-                    slog::crit!(cx.log, "rebase: our build differs from the agreed base, which is fetched. The memory \
-                        or disk of this node or of its builder is faulty: see `packmaster status`";
-                        "ours" => %built.base_hash, "agreed" => %record.base_hash);
-                    self.discarded_bases.on_differs_from_elected(file, record.number, cx);
-                    return self.start_base_fetch(record, cx);
-                }
-                self.discarded_bases.on_right_rebase(record.number, cx);
-                let base_stage = NewBaseStage::rename_agreed_base(file, built, record.number, cx);
-                self.rebase = Some(RebaseStage::Making { base_stage, record });
+        let RebaseStage::Building { base, .. } = &mut self.stage else { return };
+        let Some((built, file)) = base.built() else { return };
+        if built.base_hash == record.base_hash {
+            shared.discarded_bases.on_right_rebase(record.number, cx);
+            return base.accept(cx);
+        }
+        slog::crit!(cx.log, "rebase: our build differs from the agreed base, which is fetched. The memory \
+            or disk of this node or of its builder is faulty: see `packmaster status`";
+            "ours" => %built.base_hash, "agreed" => %record.base_hash);
+        shared.discarded_bases.on_differs_from_elected(file.to_owned(), record.number, cx);
+        self.start_base_fetch(record, shared, cx);
+    }
+
+    pub fn on_base_renamed(&mut self, task: u64, cx: &mut Context) {
+        if let RebaseStage::Building { base, .. } = &mut self.stage {
+            base.on_renamed(task, cx);
+        }
+    }
+
+    // ---- fetching the base ----
+
+    fn start_base_fetch(
+        &mut self,
+        record: GenerationRecord,
+        shared: &mut Shared,
+        cx: &mut Context,
+    ) {
+        let fetch = BaseFetch::start(record, shared, cx);
+        self.stage.enter(RebaseStage::FetchingBase(Box::new(fetch)));
+        self.step_base_fetch(BaseFetchInput::Poll, shared, cx);
+    }
+
+    /// Continues the attempt of a restore, whose generation was elected before this node had the base.
+    pub fn take_over(&mut self, attempt: Result<Box<BaseFetch>, FailedAttempt>) {
+        self.stage.enter(attempt.map_or_else(RebaseStage::Failed, RebaseStage::FetchingBase));
+    }
+
+    pub fn step_base_fetch(
+        &mut self,
+        input: BaseFetchInput,
+        shared: &mut Shared,
+        cx: &mut Context,
+    ) {
+        let RebaseStage::FetchingBase(fetch) = &mut self.stage else { return };
+        let Some(end) = fetch.step(input, shared, cx) else { return };
+        let record = fetch.record().clone();
+        match end {
+            BaseFetchEnd::Fetched(shelf) => {
+                self.stage.enter(RebaseStage::Idle);
+                self.rechain_tail_onto_base(*shelf, record, None, shared, cx);
             }
-            BaseStepOutcome::Pending(base_stage) => {
-                self.rebase = Some(RebaseStage::Making { base_stage, record })
+            BaseFetchEnd::Failed(attempt) => {
+                self.stage.enter(RebaseStage::Failed(attempt));
             }
-            BaseStepOutcome::Open { shelf, .. } if is_early => {
-                self.on_restore_base_fetched(*shelf, cx)
-            }
-            BaseStepOutcome::Open { shelf, removed_oids } => {
-                self.rechain_tail_onto_base(*shelf, record, removed_oids, cx)
-            }
-            BaseStepOutcome::Wrong { is_fault_of_disk } => {
-                self.discarded_bases.on_wrong_base(record.number, cx);
-                if is_fault_of_disk {
-                    self.on_rebase_output_failed();
-                    self.fail_rebase_attempt(JobError::BuildsDiffer.to_string(), cx);
-                } else {
-                    self.start_base_fetch(record, cx);
-                }
-            }
-            BaseStepOutcome::Damaged(error) => self.on_own_file_unreadable(error.to_string(), cx),
-            BaseStepOutcome::Failed { why, lister } => {
-                if let Some(lister) = lister {
-                    self.on_fetched_base_hash_wrong(&record, lister, cx);
-                }
-                if why.output_file_error().is_some() {
-                    self.on_rebase_output_failed();
-                }
-                self.fail_rebase_attempt(why.to_string(), cx);
+            BaseFetchEnd::NeedsList => {
+                self.stage.enter(RebaseStage::Idle);
             }
         }
     }
+
+    // ---- the transactions after the cut ----
 
     /// Re-chains this node's own transactions after the cut onto the new base. Then the flip follows.
     fn rechain_tail_onto_base(
@@ -369,6 +390,7 @@ impl GenerationHandler {
         mut base: Shelf,
         record: GenerationRecord,
         removed: Option<RoaringTreemap>,
+        shared: &mut Shared,
         cx: &mut Context,
     ) {
         let durable_tip: Tip = base.tip();
@@ -376,7 +398,7 @@ impl GenerationHandler {
         // A failed read does not mean that the file lacks the cut.
         let at_cut = match cx.file.shelf().tip_at(record.cut_seq) {
             Ok(at_cut) => at_cut,
-            Err(error) => return self.on_own_file_unreadable(error.to_string(), cx),
+            Err(error) => return self.on_own_file_unreadable(error.to_string(), shared, cx),
         };
         let continues_old_file =
             record.cut_seq > Seq(0) && at_cut.is_some_and(|tip| tip.chain == record.cut_chain);
@@ -397,7 +419,7 @@ impl GenerationHandler {
             if base.tip().seq < cx.file.tip().seq {
                 // What was acknowledged must not be lost, so the old file stays current until all of it was read.
                 let why = format!("can't read our own file after seq {}", base.tip().seq);
-                return self.on_own_file_unreadable(why, cx);
+                return self.on_own_file_unreadable(why, shared, cx);
             }
             if let Some((tip, offset, blob)) = tail
                 && !mutant!(TailLeftOut)
@@ -425,18 +447,63 @@ impl GenerationHandler {
         cx.emit(Event::Rebased(Box::new(rebased)));
     }
 
-    /// Continues to re-chain into a generation that was elected before this node was ready. If the current file cannot
-    /// be read, re-chaining makes no progress, and a normal rebase begins instead.
-    pub fn continue_late_rechain(&mut self, cx: &mut Context) {
-        let before = cx.file.next_file_progress();
-        let is_due = local_file::rechain_due_us(cx).is_some_and(|due| due <= cx.now.mono_us);
-        local_file::poll_rechain(cx);
-        if is_due && cx.file.next_file_progress() == before {
-            return self.remove_next_generation_file(cx);
+    // ---- failures ----
+
+    fn fail(&mut self, why: String, shared: &mut Shared, cx: &Context) {
+        self.stage.enter(RebaseStage::Failed(shared.fail_attempt(why, cx)));
+    }
+
+    fn fail_for_unwritten_base(&mut self, why: String, shared: &mut Shared, cx: &Context) {
+        self.restore_tried_generation = None;
+        shared.unwritten_bases.count_one();
+        self.fail(why, shared, cx);
+    }
+
+    /// Removes the unfinished base, because the current file needs its space. Returns whether there was one.
+    pub fn give_up_base(&mut self, shared: &mut Shared, cx: &mut Context) -> bool {
+        match &self.stage {
+            RebaseStage::Building { base, .. } => base.cancel(cx),
+            RebaseStage::FetchingBase(fetch) => fetch.cancel(cx),
+            _ => return false,
         }
-        if cx.file.next_complete().is_some() {
-            cx.emit(Event::NextComplete);
+        self.restore_tried_generation = None;
+        self.stage.enter(RebaseStage::Failed(shared.fail_attempt_for_space(cx)));
+        true
+    }
+
+    fn on_own_file_unreadable(&mut self, why: String, shared: &mut Shared, cx: &mut Context) {
+        local_file::collect_suspects_from_reads(cx);
+        if local_file::first_suspect_offset(cx).is_none() {
+            return self.fail(why, shared, cx);
         }
+        shared.stats.record_rebase_abandoned();
+        self.stage.enter(RebaseStage::Damaged { since: cx.now });
+    }
+
+    /// Continues as soon as the file is repaired. If no node can repair it, the base is fetched.
+    fn resume_after_repair(&mut self, since: Now, shared: &mut Shared, cx: &mut Context) {
+        if local_file::first_suspect_offset(cx).is_none() {
+            self.stage.enter(RebaseStage::Idle);
+        } else if local_file::nobody_repairs(cx) && cx.now.since_ms(since) >= REBASE_AGAIN_MS {
+            let current = cx.control.generation().cloned();
+            if let Some(current) = current.filter(|record| record.number > cx.file.generation()) {
+                self.start_base_fetch(current, shared, cx);
+            }
+        }
+    }
+}
+
+/// Continues to re-chain into a generation that was elected before this node was ready. If the current file cannot
+/// be read, re-chaining makes no progress, and a normal rebase begins instead.
+fn continue_late_rechain(cx: &mut Context) {
+    let before = cx.file.next_file_progress();
+    let is_due = local_file::rechain_due_us(cx).is_some_and(|due| due <= cx.now.mono_us);
+    local_file::poll_rechain(cx);
+    if is_due && cx.file.next_file_progress() == before {
+        return local_file::remove_next_file(cx);
+    }
+    if cx.file.next_complete().is_some() {
+        cx.emit(Event::NextComplete);
     }
 }
 

@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use packmaster_proto::control::{RebaseMethod, RebaseProgress, RebaseTally, Rebases};
 use serde::{Deserialize, Serialize};
 
+use crate::node::state::Context;
 use crate::types::{Generation, Now};
 
 const RATE_WINDOW_MS: u64 = 5000;
@@ -26,6 +27,8 @@ pub struct RebaseStats {
     current_rebase: Option<RebaseRecord>,
     last_finished: Option<RebaseRecord>,
     last_duration_ms: u64,
+    /// How the last rebase was done, for the status.
+    last_summary: String,
 }
 
 /// A rebase, in progress or finished.
@@ -134,8 +137,23 @@ impl RebaseStats {
         self.base_bytes_served += bytes;
     }
 
-    /// Records that the node has reached the new generation. Returns how many bytes the rebase has received.
-    pub fn record_rebase_finished(&mut self, now: Now) -> u64 {
+    /// Records and logs that this node has reached `generation`. `built`: the base was built locally, not fetched.
+    pub fn note_rebased(&mut self, generation: Generation, built: bool, cx: &Context) {
+        let bytes = self.record_rebase_finished(cx.now);
+        self.last_summary = if built {
+            format!("built generation {generation} locally, {bytes} bytes fetched")
+        } else {
+            format!("fetched the base of generation {generation}, {bytes} bytes")
+        };
+        slog::info!(cx.log, "rebased"; "how" => &self.last_summary);
+    }
+
+    pub fn last_summary(&self) -> &str {
+        &self.last_summary
+    }
+
+    /// Returns how many bytes the rebase has received.
+    fn record_rebase_finished(&mut self, now: Now) -> u64 {
         let Some(run) = self.current_rebase.take() else { return 0 };
         self.finished_count_by_method[method_index(run.method)] += 1;
         self.last_duration_ms = now.since_ms(run.started_at);

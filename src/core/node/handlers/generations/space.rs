@@ -2,13 +2,20 @@
 //!
 //! When space may be low (`policy::low_space`), the node also measures the garbage in its file (`garbage_marks`).
 
+mod full_disk;
+mod garbage_marks;
+mod growth;
+mod mark_request;
+
 use packmaster_proto::control::{Beat, SpaceReport};
 use serde::{Deserialize, Serialize};
 
-use super::garbage_marks::{GarbageMarks, MarkCause};
-use super::growth::{GrowthMeter, bytes_per_day};
-use super::mark_request::MarkRequest;
-use super::{GenerationHandler, is_new_file};
+pub use self::full_disk::has_job_lacked_space;
+use self::garbage_marks::{GarbageMarks, MarkCause};
+use self::growth::{GrowthMeter, bytes_per_day};
+use self::mark_request::MarkRequest;
+use super::names::is_new_file;
+use super::old_files::{OldFiles, SpaceNeed};
 use crate::control::PackMarkResult;
 use crate::delays::{
     FREE_SPACE_EVERY_MS, LOW_SPACE_CHECK_EVERY_MS, RetryTimer, SPACE_FREED_AFTER_PACK_MS,
@@ -19,31 +26,33 @@ use crate::node::state::{
 use crate::policy::disk_space;
 use crate::policy::low_space::{SpaceFacts, estimated_pack_ms};
 use crate::policy::pack_room::FileSizes;
-use crate::types::Generation;
+use crate::types::{Generation, Now};
 
 /// What this node knows about its disk space.
 #[derive(Default, Serialize, Deserialize)]
-pub struct SpaceWatch {
+pub struct DiskSpace {
     check_timer: RetryTimer,
     /// The length of the file at the last check.
     checked_file_bytes: u64,
     measure_timer: RetryTimer,
     growth: GrowthMeter,
     marks: GarbageMarks,
-    pub(super) mark_request: MarkRequest,
+    mark_request: MarkRequest,
     /// When a pack or a rebase last had files on the disk that it removes or makes current at its end.
     last_pack_or_rebase: RetryTimer,
     /// The length of these files.
-    pub(super) new_file_bytes: u64,
+    new_file_bytes: u64,
     last_report: Option<SpaceReport>,
+    /// When an append last found no space, unless the disk has been told to repeat it.
+    append_failed_at: Option<Now>,
 }
 
 /// The heartbeats of the other members that answer.
-pub(super) fn peer_heartbeats(cx: &Context) -> impl Iterator<Item = &Beat> {
+fn peer_heartbeats(cx: &Context) -> impl Iterator<Item = &Beat> {
     cx.control.data_members().filter_map(|member| peers::live_heartbeat(member.id, cx))
 }
 
-pub(super) fn has_same_file(beat: &Beat, cx: &Context) -> bool {
+fn has_same_file(beat: &Beat, cx: &Context) -> bool {
     beat.position.as_ref().is_some_and(|it| it.base_hash[..] == cx.file.base_hash().0)
 }
 
@@ -54,9 +63,14 @@ fn measure_new_files(cx: &Context) -> Option<u64> {
     new.map(|name| cx.setup.disk.open(name).and_then(|file| file.len()).ok()).sum()
 }
 
-impl SpaceWatch {
+impl DiskSpace {
     pub fn report(&self) -> Option<SpaceReport> {
         self.last_report
+    }
+
+    /// The length of the files that a pack or a rebase is writing, as last measured.
+    pub fn new_file_bytes(&self) -> u64 {
+        self.new_file_bytes
     }
 
     pub fn mark_job(&self) -> Option<u64> {
@@ -181,48 +195,63 @@ impl SpaceWatch {
             cx.request_heartbeat();
         }
     }
-}
 
-impl GenerationHandler {
+    /// Measures and judges the space, and releases what is needed of it. `is_packing`: a pack writes its new file.
+    pub fn poll(
+        &mut self,
+        waiting: WaitingCommits,
+        is_packing: bool,
+        old_files: &mut OldFiles,
+        cx: &mut Context,
+    ) {
+        self.poll_disk_space(waiting, old_files, cx);
+        self.release_files_for_commits(waiting, is_packing, old_files, cx);
+        self.repeat_failed_append_if_due(cx);
+    }
+
     /// Checks the disk space at short intervals, and whenever the file has grown noticeably.
-    pub(super) fn poll_disk_space(&mut self, waiting: WaitingCommits, cx: &mut Context) {
+    fn poll_disk_space(
+        &mut self,
+        waiting: WaitingCommits,
+        old_files: &mut OldFiles,
+        cx: &mut Context,
+    ) {
         let Some(gain_bytes_min) = cx.setup.timing.pack_gain_bytes_min else { return };
-        let space = &mut self.space;
         let has_grown =
-            cx.file.tip().offset.abs_diff(space.checked_file_bytes) >= gain_bytes_min / 8;
-        let held_before = space.last_report.is_some_and(|report| report.holds_commits);
+            cx.file.tip().offset.abs_diff(self.checked_file_bytes) >= gain_bytes_min / 8;
+        let held_before = self.last_report.is_some_and(|report| report.holds_commits);
         let is_due = has_grown
             || waiting.are_held_for_pack != held_before
-            || space.check_timer.is_due(LOW_SPACE_CHECK_EVERY_MS, cx.now);
+            || self.check_timer.is_due(LOW_SPACE_CHECK_EVERY_MS, cx.now);
         if !is_due || members::is_witness(cx) {
             return;
         }
-        space.check_timer = RetryTimer::since(cx.now);
-        space.checked_file_bytes = cx.file.tip().offset;
+        self.check_timer = RetryTimer::since(cx.now);
+        self.checked_file_bytes = cx.file.tip().offset;
         let is_busy = cx.control.pack().is_some() || !local_file::has_elected_file(cx);
         if is_busy {
-            space.last_pack_or_rebase = RetryTimer::since(cx.now);
+            self.last_pack_or_rebase = RetryTimer::since(cx.now);
         }
-        space.marks.adopt_marks_of_peers(cx);
+        self.marks.adopt_marks_of_peers(cx);
         let Some(sizes) = local_file::file_sizes(cx) else { return };
-        space.record_growth(&sizes, cx);
+        self.record_growth(&sizes, cx);
         let is_changing = has_grown
-            || space.growth.recent_growth_bytes() >= gain_bytes_min / 8
-            || !space.last_pack_or_rebase.is_due(SPACE_FREED_AFTER_PACK_MS, cx.now)
-            || self.old_files.space_being_freed.bytes() > 0;
+            || self.growth.recent_growth_bytes() >= gain_bytes_min / 8
+            || !self.last_pack_or_rebase.is_due(SPACE_FREED_AFTER_PACK_MS, cx.now)
+            || old_files.is_space_being_freed();
         if is_changing
             || waiting.bytes > 0
-            || space.measure_timer.is_due(FREE_SPACE_EVERY_MS, cx.now)
+            || self.measure_timer.is_due(FREE_SPACE_EVERY_MS, cx.now)
         {
-            self.measure_capacity(is_busy, cx);
+            self.measure_capacity(is_busy, old_files, cx);
         }
         if let Some(capacity) = cx.file.capacity() {
-            self.space.judge(capacity.bytes, waiting.are_held_for_pack, is_busy, cx);
+            self.judge(capacity.bytes, waiting.are_held_for_pack, is_busy, cx);
         }
     }
 
-    fn measure_capacity(&mut self, is_busy: bool, cx: &mut Context) {
-        self.space.measure_timer = RetryTimer::since(cx.now);
+    fn measure_capacity(&mut self, is_busy: bool, old_files: &mut OldFiles, cx: &mut Context) {
+        self.measure_timer = RetryTimer::since(cx.now);
         // The lengths are read first, so that bytes which are written meanwhile do not count twice.
         let Some(new_file_bytes) = (if is_busy { measure_new_files(cx) } else { Some(0) }) else {
             return;
@@ -230,12 +259,12 @@ impl GenerationHandler {
         let Ok(file_bytes) = cx.file.shelf().file().len() else { return };
         cx.file.set_free_disk_bytes(cx.setup.disk.free_bytes().ok());
         let Some(free_bytes) = cx.file.free_disk_bytes() else { return };
-        self.space.new_file_bytes = new_file_bytes;
+        self.new_file_bytes = new_file_bytes;
         let own_bytes = file_bytes + new_file_bytes;
-        self.old_files.space_being_freed.on_measured(free_bytes, own_bytes, cx.now);
-        let releasable_bytes = self.old_files.releasable_bytes(cx);
+        old_files.on_space_measured(free_bytes, own_bytes, cx.now);
+        let releasable_bytes = old_files.releasable_bytes(cx);
         let mut bytes = free_bytes.saturating_add(own_bytes + releasable_bytes);
-        let has_settled = self.space.last_pack_or_rebase.is_due(SPACE_FREED_AFTER_PACK_MS, cx.now);
+        let has_settled = self.last_pack_or_rebase.is_due(SPACE_FREED_AFTER_PACK_MS, cx.now);
         if let Some(before) = cx.file.capacity() {
             // The files of a pack that has just ended take a moment to go, or to count as older files.
             if !is_busy && !has_settled {
@@ -246,5 +275,27 @@ impl GenerationHandler {
             }
         }
         cx.file.set_capacity(DiskCapacity { bytes, releasable_bytes });
+    }
+
+    /// Releases what the next commits need beside the file of a pack, and what a transaction waits for.
+    fn release_files_for_commits(
+        &self,
+        waiting: WaitingCommits,
+        is_packing: bool,
+        old_files: &mut OldFiles,
+        cx: &mut Context,
+    ) {
+        let file_bytes = cx.file.tip().offset;
+        let sizes = local_file::file_sizes(cx).filter(|_| is_packing);
+        let unwritten_bytes =
+            sizes.map_or(0, |sizes| sizes.live_bytes.saturating_sub(self.new_file_bytes));
+        let ahead_bytes = if !mutant!(OldFileReleasedEarly) { unwritten_bytes } else { file_bytes };
+        let needed = disk_space::reserve_bytes_for_commits(file_bytes) + ahead_bytes;
+        old_files.remove_files_for_space(needed, SpaceNeed::AnyPart, cx);
+        let own_commit = (waiting.bytes > 0 && !waiting.are_held_for_pack).then_some(waiting.bytes);
+        if let Some(bytes) = own_commit.or(cx.file.awaited_space_bytes()) {
+            let needed = disk_space::needed_to_write_file(bytes);
+            old_files.remove_files_for_space(needed, SpaceNeed::Whole, cx);
+        }
     }
 }

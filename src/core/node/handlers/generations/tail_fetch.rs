@@ -15,16 +15,17 @@ use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
 
+use super::rebase_stats::RebaseStats;
+use super::room::has_room_beside_base;
+use super::stage::Stage;
 use crate::delays::{
     ASK_HOLDER_AGAIN_MS, ASK_OPENING_AGAIN_MS, FREE_SPACE_EVERY_MS, OPENING_PATIENCE_MS,
     TAIL_FETCH_PATIENCE_MS,
 };
-use crate::node::handlers::generations::GenerationHandler;
-use crate::node::handlers::generations::outdated_file::has_room_beside_base;
 use crate::node::state::{Context, HandlerResult, local_file, loss_signs, refuse};
 use crate::replication::points;
 use crate::replication::transfer::TransactionKey;
-use crate::replication::wire::{self, Position};
+use crate::replication::wire;
 use crate::shelf;
 use crate::storage::task::SHORT_APPEND_BYTES;
 use crate::types::{Chain, Generation, NodeId, Now, Seq, Tip};
@@ -46,6 +47,7 @@ pub enum TailFetchGoal {
     OldTail { cut_seq: Seq, cut_chain: Chain },
 }
 
+/// A fetch goes round from `Probing` over `Fetching` to `Writing`, until it has reached its goal.
 #[derive(Serialize, Deserialize)]
 enum TailFetchStage {
     /// Asking for the common point, or whether the peer has the file.
@@ -64,6 +66,41 @@ enum TailFetchStage {
         since: Now,
         ms: u64,
     },
+}
+
+impl TailFetchStage {
+    const NEW_PROBE: TailFetchStage =
+        TailFetchStage::Probing { sent_at: None, sample_tips: Vec::new() };
+}
+
+impl Stage for TailFetchStage {
+    fn may_become(&self, next: &TailFetchStage) -> bool {
+        use TailFetchStage::{Fetching, Probing, Resting, Writing};
+        matches!(
+            (self, next),
+            (Probing { .. }, _)
+                | (Fetching { .. }, Probing { .. } | Writing | Resting { .. })
+                | (Writing | Resting { .. }, Probing { .. })
+        )
+    }
+}
+
+/// How a fetch has ended. Its owner then drops it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum TailFetchEnd {
+    Reached,
+    /// No peer has the transactions, or they do not fit on the disk. The fetch of a floor never ends in this way.
+    GivenUp,
+}
+
+/// Something that has happened to a fetch.
+pub enum TailFetchInput {
+    /// Time has passed.
+    Poll,
+    /// The disk has written, cut back or repaired the file.
+    FileChanged,
+    ProbeReply(NodeId, Box<pb::ProbeReply>),
+    FetchReply(NodeId, pb::FetchReply),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -93,22 +130,13 @@ pub struct AbandonedFetchRequest {
     next_transaction: TransactionKey,
 }
 
-impl TailFetch {
-    /// How long to wait for an answer. A late answer still arrives before the answer to the next request.
-    fn reply_timeout_ms(&self, rate_min: u64) -> u64 {
-        let TailFetchStage::Fetching { .. } = self.stage else { return TAIL_FETCH_PATIENCE_MS };
-        let expected_ms =
-            self.last_reply_ms.map_or(self.request_bytes * 1000 / rate_min.max(1), |ms| 4 * ms);
-        TAIL_FETCH_PATIENCE_MS + expected_ms
+impl AbandonedFetchRequest {
+    pub fn is_answered_by(&self, from: NodeId, reply: &pb::FetchReply) -> bool {
+        self.id == reply.id && self.source_peer == from
     }
 
-    fn adapt_request_size(&mut self, after_ms: u64, ask_bytes_max: u64) {
-        self.last_reply_ms = Some(after_ms);
-        if after_ms <= FAST_REPLY_MS {
-            self.request_bytes = (2 * self.request_bytes).min(ask_bytes_max);
-        } else if after_ms >= SLOW_REPLY_MS {
-            self.request_bytes = (self.request_bytes / 2).max(REQUEST_BYTES_MIN.min(ask_bytes_max));
-        }
+    pub fn keep_data(&self, reply: &pb::FetchReply, cx: &mut Context) -> HandlerResult {
+        keep_late_reply_data(&self.next_transaction, reply, cx)
     }
 }
 
@@ -131,93 +159,81 @@ fn keep_late_reply_data(
     Ok(cx.file.incoming_pieces_mut().add_piece(next, offset.min(len), &reply.data[..data_max])?)
 }
 
-impl GenerationHandler {
-    /// Begins a tail fetch, replacing any that is in progress. `source_peer` is asked first.
-    pub fn start_tail_fetch(
-        &mut self,
+impl TailFetch {
+    /// Begins a fetch into the current file. The first poll asks `source_peer`.
+    pub fn start(
         goal: TailFetchGoal,
         generation: Generation,
         base_hash: Chain,
         source_peer: NodeId,
         cx: &mut Context,
-    ) {
-        let id = cx.jobs.allocate_job_id();
-        self.tail_fetch = Some(TailFetch {
-            id,
+    ) -> TailFetch {
+        cx.request_heartbeat();
+        TailFetch {
+            id: cx.jobs.allocate_job_id(),
             goal,
             generation,
             base_hash,
             source_peer,
             failed_peers: Vec::new(),
             opening: None,
-            stage: TailFetchStage::Probing { sent_at: None, sample_tips: Vec::new() },
+            stage: TailFetchStage::NEW_PROBE,
             source_file_bytes: 0,
             next_transaction: None,
             request_bytes: cx.setup.pacing.rate_min.min(u64::from(cx.setup.fetch_bytes)),
             last_reply_ms: None,
-        });
-        cx.request_heartbeat();
-    }
-
-    /// On the elected master: fetches the missing transactions up to the greatest reported position, from the node that
-    /// has reported that position.
-    pub fn fetch_floor(&mut self, floor: Position, holder: NodeId, cx: &mut Context) {
-        if self.tail_fetch.is_none() {
-            slog::info!(cx.log, "fetching what the election's greatest position has";
-                "from" => holder.0, "to" => %floor.tip);
-            let goal = TailFetchGoal::Floor(floor.tip);
-            self.start_tail_fetch(goal, floor.generation, floor.base_hash, holder, cx);
-        }
-        self.poll_tail_fetch(cx);
-    }
-
-    /// Ends an elected master's fetch when its election ends. The next election has its own floor, and transactions
-    /// that were only on a lost disk cannot be fetched from any node.
-    pub fn cancel_floor_fetch(&mut self) {
-        let ended = self.tail_fetch.take_if(|fetch| matches!(fetch.goal, TailFetchGoal::Floor(_)));
-        if let Some(TailFetch { id, source_peer, next_transaction, .. }) = ended
-            && let Some(next_transaction) = next_transaction
-        {
-            self.abandoned_tail_request =
-                Some(AbandonedFetchRequest { id, source_peer, next_transaction });
-        }
-        if mutant!(TransferForgotten) {
-            self.abandoned_tail_request = None;
         }
     }
 
-    /// Sends the next request if it is due. Ends the fetch when its goal is reached.
-    pub fn poll_tail_fetch(&mut self, cx: &mut Context) {
-        if self.is_tail_fetch_done(cx) {
-            self.tail_fetch = None;
+    /// Ends the fetch before its goal. Returns the request whose answer may still arrive.
+    pub fn abandon(self) -> Option<AbandonedFetchRequest> {
+        let TailFetch { id, source_peer, .. } = self;
+        Some(AbandonedFetchRequest { id, source_peer, next_transaction: self.next_transaction? })
+    }
+
+    pub fn step(
+        &mut self,
+        input: TailFetchInput,
+        stats: &mut RebaseStats,
+        cx: &mut Context,
+    ) -> HandlerResult<Option<TailFetchEnd>> {
+        match input {
+            TailFetchInput::Poll => Ok(self.poll(cx)),
+            TailFetchInput::FileChanged => Ok(self.resume_after_write(cx)),
+            TailFetchInput::ProbeReply(from, reply) => self.on_probe_reply(from, &reply, cx),
+            TailFetchInput::FetchReply(from, reply) => self.on_fetch_reply(from, &reply, stats, cx),
+        }
+    }
+
+    /// Sends the next request if it is due.
+    fn poll(&mut self, cx: &mut Context) -> Option<TailFetchEnd> {
+        if self.has_reached_goal(cx) {
             cx.request_heartbeat();
-            return;
+            return Some(TailFetchEnd::Reached);
         }
-        let now = cx.now;
-        let Some(fetch) = &mut self.tail_fetch else { return };
-        let sent_at = match &fetch.stage {
+        let sent_at = match self.stage {
             TailFetchStage::Probing { sent_at, .. } | TailFetchStage::Fetching { sent_at } => {
-                *sent_at
+                sent_at
             }
-            TailFetchStage::Writing => return,
-            TailFetchStage::Resting { since, ms } if now.since_ms(*since) < *ms => return,
+            TailFetchStage::Writing => return None,
+            TailFetchStage::Resting { since, ms } if cx.now.since_ms(since) < ms => return None,
             TailFetchStage::Resting { .. } => {
-                fetch.stage = TailFetchStage::Probing { sent_at: None, sample_tips: Vec::new() };
+                self.stage.enter(TailFetchStage::NEW_PROBE);
                 None
             }
         };
         match sent_at {
-            None => self.send_tail_request(cx),
-            Some(at) if now.since_ms(at) >= fetch.reply_timeout_ms(cx.setup.pacing.rate_min) => {
-                self.try_next_tail_source(cx)
+            None => self.send_request(cx),
+            Some(at) if cx.now.since_ms(at) >= self.reply_timeout_ms(cx.setup.pacing.rate_min) => {
+                return self.try_next_source(cx);
             }
             Some(_) => {}
         }
+        None
     }
 
-    fn is_tail_fetch_done(&self, cx: &Context) -> bool {
-        let Some(fetch) = &self.tail_fetch else { return false };
-        match fetch.goal {
+    fn has_reached_goal(&self, cx: &Context) -> bool {
+        match self.goal {
             TailFetchGoal::Floor(tip) => cx.file.durable().order() >= tip.order(),
             TailFetchGoal::OldTail { cut_seq, cut_chain } => {
                 let at_cut = cx.file.shelf().tip_at(cut_seq).ok().flatten();
@@ -226,27 +242,23 @@ impl GenerationHandler {
         }
     }
 
-    pub fn resume_tail_fetch_after_write(&mut self, cx: &mut Context) {
-        if let Some(fetch) = &mut self.tail_fetch
-            && matches!(fetch.stage, TailFetchStage::Writing)
-            && cx.file.durable().seq == cx.file.tip().seq
+    fn resume_after_write(&mut self, cx: &mut Context) -> Option<TailFetchEnd> {
+        if !matches!(self.stage, TailFetchStage::Writing)
+            || cx.file.durable().seq != cx.file.tip().seq
         {
-            fetch.stage = TailFetchStage::Probing { sent_at: None, sample_tips: Vec::new() };
-            self.poll_tail_fetch(cx);
+            return None;
         }
+        self.stage.enter(TailFetchStage::NEW_PROBE);
+        self.poll(cx)
     }
 
-    fn send_tail_request(&mut self, cx: &mut Context) {
+    fn send_request(&mut self, cx: &mut Context) {
         let coarse = cx.file.coarse_sample_tips();
-        let now = cx.now;
-        let tip = cx.file.tip();
-        let Some(fetch) = &mut self.tail_fetch else { return };
-        let base_hash = wire::put_chain(fetch.base_hash);
-        let TailFetch { id, source_peer, .. } = *fetch;
-        let generation = fetch.generation.0;
-        let request = match &mut fetch.stage {
+        let (id, generation, base_hash) =
+            (self.id, self.generation.0, wire::put_chain(self.base_hash));
+        let request = match &mut self.stage {
             TailFetchStage::Probing { sent_at, sample_tips: points } => {
-                *sent_at = Some(now);
+                *sent_at = Some(cx.now);
                 if points.is_empty() {
                     *points = coarse;
                 }
@@ -254,153 +266,211 @@ impl GenerationHandler {
                 Kind::Probe(pb::Probe { id, generation, base_hash, points })
             }
             TailFetchStage::Fetching { sent_at } => {
-                *sent_at = Some(now);
+                *sent_at = Some(cx.now);
                 let pieces = cx.file.incoming_pieces();
                 let received =
-                    fetch.next_transaction.map_or(0, |next| pieces.received_byte_count(&next));
-                let offset = tip.offset + received;
-                let len = fetch.request_bytes as u32;
+                    self.next_transaction.map_or(0, |next| pieces.received_byte_count(&next));
+                let offset = cx.file.tip().offset + received;
+                let len = self.request_bytes as u32;
                 Kind::Fetch(pb::Fetch { id, generation, base_hash, offset, len })
             }
             TailFetchStage::Writing | TailFetchStage::Resting { .. } => return,
         };
-        cx.send(source_peer, request);
+        cx.send(self.source_peer, request);
+    }
+
+    /// How long to wait for an answer. A late answer still arrives before the answer to the next request.
+    fn reply_timeout_ms(&self, rate_min: u64) -> u64 {
+        let TailFetchStage::Fetching { .. } = self.stage else { return TAIL_FETCH_PATIENCE_MS };
+        let expected_ms =
+            self.last_reply_ms.map_or(self.request_bytes * 1000 / rate_min.max(1), |ms| 4 * ms);
+        TAIL_FETCH_PATIENCE_MS + expected_ms
+    }
+
+    fn adapt_request_size(&mut self, after_ms: u64, ask_bytes_max: u64) {
+        self.last_reply_ms = Some(after_ms);
+        if after_ms <= FAST_REPLY_MS {
+            self.request_bytes = (2 * self.request_bytes).min(ask_bytes_max);
+        } else if after_ms >= SLOW_REPLY_MS {
+            self.request_bytes = (self.request_bytes / 2).max(REQUEST_BYTES_MIN.min(ask_bytes_max));
+        }
     }
 
     /// Tries the next source, because the present one does not have what is needed or does not answer.
-    fn try_next_tail_source(&mut self, cx: &mut Context) {
-        let Some(fetch) = &mut self.tail_fetch else { return };
-        if let TailFetchGoal::Floor(_) = fetch.goal {
+    fn try_next_source(&mut self, cx: &mut Context) -> Option<TailFetchEnd> {
+        if let TailFetchGoal::Floor(_) = self.goal {
             // Only the source is known to have the floor. If the source is dead, the election ends by its own timeout.
-            fetch.stage = TailFetchStage::Resting { since: cx.now, ms: ASK_HOLDER_AGAIN_MS };
-            return;
+            self.stage.enter(TailFetchStage::Resting { since: cx.now, ms: ASK_HOLDER_AGAIN_MS });
+            return None;
         }
-        fetch.failed_peers.push(fetch.source_peer);
-        let is_untried = |id: &NodeId| *id != cx.setup.id && !fetch.failed_peers.contains(id);
+        self.failed_peers.push(self.source_peer);
+        let is_untried = |id: &NodeId| *id != cx.setup.id && !self.failed_peers.contains(id);
         let untried = cx.control.data_members().map(|member| member.id).find(is_untried);
-        let Some(next) = untried else {
-            let goal = fetch.goal;
-            self.tail_fetch = None;
-            return self.on_tail_fetch_failed(goal, cx);
+        let Some(next) = untried else { return Some(TailFetchEnd::GivenUp) };
+        self.source_peer = next;
+        self.opening = None;
+        self.stage.enter(TailFetchStage::NEW_PROBE);
+        self.send_request(cx);
+        None
+    }
+
+    // ---- the common point ----
+
+    /// A peer has said whether it has the file.
+    fn on_probe_reply(
+        &mut self,
+        from: NodeId,
+        reply: &pb::ProbeReply,
+        cx: &mut Context,
+    ) -> HandlerResult<Option<TailFetchEnd>> {
+        let is_probing = matches!(self.stage, TailFetchStage::Probing { .. });
+        if self.id != reply.id || self.source_peer != from || !is_probing {
+            return Ok(None);
+        }
+        self.source_file_bytes = reply.file_len;
+        if !reply.has_file {
+            return Ok(self.on_source_lacks_file(reply.opening, cx));
+        }
+        self.opening = None;
+        let Some(point) = &reply.r#match else {
+            let why =
+                format!("node {from} has this generation, but no common point with this node");
+            return refuse(why);
         };
-        fetch.source_peer = next;
-        fetch.opening = None;
-        fetch.stage = TailFetchStage::Probing { sent_at: None, sample_tips: Vec::new() };
-        self.send_tail_request(cx);
+        let point = wire::decode_tip("match", Some(point))?;
+        if !cx.file.shelf().has_tip(&point)? {
+            let why =
+                format!("node {from} names a common point that this node does not have: {point}");
+            return refuse(why);
+        }
+        let mismatch = match reply.newer_mismatch.as_ref() {
+            None => Seq(0),
+            reported => {
+                let mismatch = wire::decode_tip("newer mismatch", reported)?;
+                if !cx.file.shelf().has_tip(&mismatch)? {
+                    return Ok(None); // the answer is about an earlier state of this file
+                }
+                mismatch.seq
+            }
+        };
+        let has_no_fork = mismatch == Seq(0) || point == cx.file.tip();
+        if has_no_fork {
+            let missing_bytes = reply.file_len.saturating_sub(point.offset);
+            if matches!(self.goal, TailFetchGoal::OldTail { .. })
+                && !has_room_beside_base(missing_bytes, cx)
+            {
+                // Most of the tail may be garbage, so the base is fetched instead.
+                return Ok(Some(TailFetchEnd::GivenUp));
+            }
+            return self.fetch_transaction_after(point, reply.next.as_ref(), cx);
+        }
+        if mismatch > point.seq.next() {
+            let sample_tips = cx.file.tips_at(&points::sample_seqs_between(point.seq, mismatch));
+            self.stage.enter(TailFetchStage::Probing { sent_at: None, sample_tips });
+            return Ok(self.poll(cx));
+        }
+        if !cx.file.is_cutting() {
+            self.stage.enter(TailFetchStage::Writing);
+            let why = format!("what node {from} has, at {}", cx.now.wall_us);
+            loss_signs::note_cut_of_other_history(point, cx);
+            local_file::cut_file_back(point, &why, cx);
+        }
+        Ok(None)
     }
 
     /// The source does not have the file, or is still opening it.
-    fn on_source_lacks_file(&mut self, opening: bool, cx: &mut Context) {
+    fn on_source_lacks_file(&mut self, opening: bool, cx: &mut Context) -> Option<TailFetchEnd> {
         let now = cx.now;
-        let Some(fetch) = &mut self.tail_fetch else { return };
-        if opening && now.since_ms(*fetch.opening.get_or_insert(now)) < OPENING_PATIENCE_MS {
-            fetch.stage = TailFetchStage::Resting { since: now, ms: ASK_OPENING_AGAIN_MS };
-        } else {
-            self.try_next_tail_source(cx);
+        if opening && now.since_ms(*self.opening.get_or_insert(now)) < OPENING_PATIENCE_MS {
+            self.stage.enter(TailFetchStage::Resting { since: now, ms: ASK_OPENING_AGAIN_MS });
+            return None;
         }
+        self.try_next_source(cx)
     }
 
-    /// A peer has sent bytes, for a tail fetch or for a base fetch.
-    pub fn on_fetch_reply(
+    // ---- the transactions ----
+
+    /// Begins to fetch the source's transaction `next`, which follows `point`, this node's tip.
+    fn fetch_transaction_after(
+        &mut self,
+        point: Tip,
+        next: Option<&pb::Tip>,
+        cx: &mut Context,
+    ) -> HandlerResult<Option<TailFetchEnd>> {
+        if next.is_none() || point != cx.file.tip() {
+            // The next transaction is not on the source's disk yet.
+            return Ok(self.try_next_source(cx));
+        }
+        let end = wire::decode_tip("next", next)?;
+        let TailFetch { generation, base_hash, source_peer, .. } = *self;
+        let next = TransactionKey { generation, base_hash, prev: point, end };
+        let len = if end.offset <= self.source_file_bytes { next.total_bytes() } else { None };
+        let len = len.ok_or_else(|| format!("node {source_peer} has {end} after {point}"))?;
+        self.next_transaction = Some(next);
+        self.stage.enter(TailFetchStage::Fetching { sent_at: None });
+        // The whole transaction may already be here, from appends or from an earlier fetch.
+        if cx.file.incoming_pieces().received_byte_count(&next) != len {
+            return Ok(self.poll(cx));
+        }
+        let whole = cx.file.incoming_pieces_mut().take_received_bytes(&next);
+        Ok(self.verify_and_append(Bytes::from(whole), end.seq, cx))
+    }
+
+    fn on_fetch_reply(
         &mut self,
         from: NodeId,
-        reply: pb::FetchReply,
+        reply: &pb::FetchReply,
+        stats: &mut RebaseStats,
         cx: &mut Context,
-    ) -> HandlerResult {
-        if self.base_fetch_id() == Some(reply.id) {
-            self.on_block_received(from, reply.offset, reply.data, cx);
-            return Ok(());
-        }
-        let abandoned = &mut self.abandoned_tail_request;
-        if let Some(late) =
-            abandoned.take_if(|late| late.id == reply.id && late.source_peer == from)
-        {
-            return keep_late_reply_data(&late.next_transaction, &reply, cx);
-        }
-        let Some(fetch) = &mut self.tail_fetch else { return Ok(()) };
-        let next = match fetch.next_transaction {
-            Some(next) if (fetch.id, fetch.source_peer) == (reply.id, from) => next,
-            _ => return Ok(()),
+    ) -> HandlerResult<Option<TailFetchEnd>> {
+        let next = match self.next_transaction {
+            Some(next) if (self.id, self.source_peer) == (reply.id, from) => next,
+            _ => return Ok(None),
         };
         let wanted = next.prev.offset + cx.file.incoming_pieces().received_byte_count(&next);
-        let TailFetchStage::Fetching { sent_at } = &mut fetch.stage else {
+        let TailFetchStage::Fetching { sent_at } = &mut self.stage else {
             // This node has stopped waiting for this answer.
-            return keep_late_reply_data(&next, &reply, cx);
+            keep_late_reply_data(&next, reply, cx)?;
+            return Ok(None);
         };
         if reply.offset != wanted {
-            return Ok(());
+            return Ok(None);
         }
         let after_ms = sent_at.take().map_or(0, |at| cx.now.since_ms(at));
         if reply.data.is_empty() {
-            self.try_next_tail_source(cx);
-            return Ok(());
+            return Ok(self.try_next_source(cx));
         }
-        fetch.adapt_request_size(after_ms, u64::from(cx.setup.fetch_bytes));
+        self.adapt_request_size(after_ms, u64::from(cx.setup.fetch_bytes));
         let bytes = reply.data.len() as u64;
-        let goal = fetch.goal;
         cx.file.add_fetched_bytes(bytes);
-        if let TailFetchGoal::OldTail { .. } = goal {
-            self.rebase_stats.count_received_bytes(bytes);
-            self.rebase_stats.set_progress("fetch", wanted, fetch.source_file_bytes, cx.now);
+        if let TailFetchGoal::OldTail { .. } = self.goal {
+            stats.count_received_bytes(bytes);
+            stats.set_progress("fetch", wanted, self.source_file_bytes, cx.now);
         }
         let mut received = cx.file.incoming_pieces_mut().take_received_bytes(&next);
         received.extend_from_slice(&reply.data);
         if next.total_bytes().is_some_and(|len| (received.len() as u64) < len) {
             cx.file.incoming_pieces_mut().restore_received_bytes(&next, received);
-            self.poll_tail_fetch(cx);
-            return Ok(());
+            return Ok(self.poll(cx));
         }
-        let until = match goal {
+        let until = match self.goal {
             TailFetchGoal::Floor(tip) => tip.seq,
-            TailFetchGoal::OldTail { cut_seq: until, .. } => until,
+            TailFetchGoal::OldTail { cut_seq, .. } => cut_seq,
         };
-        self.verify_and_append_fetched(Bytes::from(received), until, cx)
-    }
-
-    /// Begins to fetch the source's transaction `next`, which follows `point`, this node's tip.
-    fn fetch_transaction_after(
-        &mut self,
-        from: NodeId,
-        point: Tip,
-        next: Option<&pb::Tip>,
-        cx: &mut Context,
-    ) -> HandlerResult {
-        let Some(fetch) = &mut self.tail_fetch else { return Ok(()) };
-        if next.is_none() || point != cx.file.tip() {
-            // The next transaction is not on the source's disk yet.
-            self.try_next_tail_source(cx);
-            return Ok(());
-        }
-        let end = wire::decode_tip("next", next)?;
-        let TailFetch { generation, base_hash, .. } = *fetch;
-        let next = TransactionKey { generation, base_hash, prev: point, end };
-        let len = if end.offset <= fetch.source_file_bytes { next.total_bytes() } else { None };
-        let len = len.ok_or_else(|| format!("node {from} has {end} after {point}"))?;
-        fetch.next_transaction = Some(next);
-        fetch.stage = TailFetchStage::Fetching { sent_at: None };
-        // The whole transaction may already be here, from appends or from an earlier fetch.
-        if cx.file.incoming_pieces().received_byte_count(&next) == len {
-            let whole = cx.file.incoming_pieces_mut().take_received_bytes(&next);
-            self.verify_and_append_fetched(Bytes::from(whole), end.seq, cx)
-        } else {
-            self.poll_tail_fetch(cx);
-            Ok(())
-        }
+        Ok(self.verify_and_append(Bytes::from(received), until, cx))
     }
 
     /// Verifies the fetched transactions, and appends those up to `until` to this node's file.
-    fn verify_and_append_fetched(
+    fn verify_and_append(
         &mut self,
         data: Bytes,
         until: Seq,
         cx: &mut Context,
-    ) -> HandlerResult {
+    ) -> Option<TailFetchEnd> {
         let is_long = data.len() > SHORT_APPEND_BYTES;
         if is_long && !local_file::has_space_to_replicate(data.len() as u64, cx) {
-            if let Some(fetch) = &mut self.tail_fetch {
-                fetch.stage = TailFetchStage::Resting { since: cx.now, ms: FREE_SPACE_EVERY_MS };
-            }
-            return Ok(());
+            self.stage.enter(TailFetchStage::Resting { since: cx.now, ms: FREE_SPACE_EVERY_MS });
+            return None;
         }
         let offset = cx.file.tip().offset;
         let mut len = 0;
@@ -428,81 +498,11 @@ impl GenerationHandler {
             }
         }
         if len == 0 {
-            self.try_next_tail_source(cx);
-            return Ok(());
+            return self.try_next_source(cx);
         }
-        if let Some(fetch) = &mut self.tail_fetch {
-            fetch.stage = TailFetchStage::Writing;
-        }
+        self.stage.enter(TailFetchStage::Writing);
         local_file::write_appended(offset, data.slice(..len), cx);
-        Ok(())
-    }
-
-    /// A peer has said whether it has the file, for a tail fetch or for a base fetch.
-    pub fn on_probe_reply(
-        &mut self,
-        from: NodeId,
-        reply: pb::ProbeReply,
-        cx: &mut Context,
-    ) -> HandlerResult {
-        if self.base_fetch_id() == Some(reply.id) {
-            self.on_base_probe_reply(from, &reply, cx);
-            return Ok(());
-        }
-        let Some(fetch) = &mut self.tail_fetch else { return Ok(()) };
-        let is_probing = matches!(fetch.stage, TailFetchStage::Probing { .. });
-        if fetch.id != reply.id || fetch.source_peer != from || !is_probing {
-            return Ok(());
-        }
-        fetch.source_file_bytes = reply.file_len;
-        if !reply.has_file {
-            self.on_source_lacks_file(reply.opening, cx);
-            return Ok(());
-        }
-        fetch.opening = None;
-        let Some(point) = &reply.r#match else {
-            let why =
-                format!("node {from} has this generation, but no common point with this node");
-            return refuse(why);
-        };
-        let point = wire::decode_tip("match", Some(point))?;
-        if !cx.file.shelf().has_tip(&point)? {
-            let why =
-                format!("node {from} names a common point that this node does not have: {point}");
-            return refuse(why);
-        }
-        let mismatch = match reply.newer_mismatch.as_ref() {
-            None => Seq(0),
-            reported => {
-                let mismatch = wire::decode_tip("newer mismatch", reported)?;
-                if !cx.file.shelf().has_tip(&mismatch)? {
-                    return Ok(()); // the answer is about an earlier state of this file
-                }
-                mismatch.seq
-            }
-        };
-        let has_no_fork = mismatch == Seq(0) || point == cx.file.tip();
-        let goal = fetch.goal;
-        if has_no_fork
-            && matches!(goal, TailFetchGoal::OldTail { .. })
-            && !has_room_beside_base(reply.file_len.saturating_sub(point.offset), cx)
-        {
-            // Most of the tail may be garbage, so the base is fetched instead.
-            self.tail_fetch = None;
-            self.on_tail_fetch_failed(goal, cx);
-        } else if has_no_fork {
-            self.fetch_transaction_after(from, point, reply.next.as_ref(), cx)?;
-        } else if mismatch > point.seq.next() {
-            let sample_tips = cx.file.tips_at(&points::sample_seqs_between(point.seq, mismatch));
-            fetch.stage = TailFetchStage::Probing { sent_at: None, sample_tips };
-            self.poll_tail_fetch(cx);
-        } else if !cx.file.is_cutting() {
-            fetch.stage = TailFetchStage::Writing;
-            let why = format!("what node {from} has, at {}", cx.now.wall_us);
-            loss_signs::note_cut_of_other_history(point, cx);
-            local_file::cut_file_back(point, &why, cx);
-        }
-        Ok(())
+        None
     }
 }
 

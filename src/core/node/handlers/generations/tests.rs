@@ -1,7 +1,6 @@
 use std::sync::Arc;
 
-use super::*;
-use crate::node::handlers::generations::file_name;
+use super::names::*;
 use crate::node::testing::{asked_for, elect_second, first_of_three, own_generation};
 use crate::node::{Action, Core};
 use crate::pack::{BuildBaseJob, Job, JobOutcome};
@@ -9,8 +8,8 @@ use crate::shelf::Shelf;
 use crate::shelf::testing::{commit, put};
 use crate::storage::Disk;
 use crate::storage::mem::MemDisk;
-use crate::storage::task::{CURRENT, DiskTask, FIRST};
-use crate::types::Now;
+use crate::storage::task::{CURRENT, DiskTask, FIRST, generation_of};
+use crate::types::{Chain, Generation, Now};
 
 #[test]
 fn file_names_contain_the_generation() {

@@ -155,6 +155,13 @@ pub fn rechain_into_next_file(bytes_max: u64, cx: &mut Context) {
     cx.queue_task(DiskTaskPurpose::AppendNext { generation, tip }, work);
 }
 
+pub fn remove_next_file(cx: &mut Context) {
+    if let Some(next) = cx.file.take_next_file() {
+        super::remove_files(vec![next.shelf.name().to_string()], cx);
+        cx.drop_on_other_thread(next);
+    }
+}
+
 pub fn next_is_elected(cx: &Context) -> bool {
     let Some(next) = &cx.file.next_file else { return false };
     let elected = cx.control.generation().map(|record| (record.number, record.base_hash));

@@ -6,7 +6,7 @@ use prost::Message;
 
 use super::*;
 use crate::control::State;
-use crate::node::state::local_file;
+use crate::node::handlers::generations::names::is_partial;
 use crate::node::testing::first_of_three;
 use crate::node::{Action, Core, Input};
 use crate::pack::BuildBaseJob;
@@ -16,6 +16,7 @@ use crate::shelf::testing::commit;
 use crate::storage::Disk;
 use crate::storage::mem::MemDisk;
 use crate::storage::task::{FIRST, perform};
+use crate::types::{Generation, Now};
 
 const BLOCK: u64 = 64;
 
@@ -215,7 +216,12 @@ impl Node {
 
     fn partials(&self) -> Vec<String> {
         let names = self.disk.list().unwrap().into_iter();
-        names.filter(|name| name.starts_with(PARTIAL)).collect()
+        names.filter(|name| is_partial(name)).collect()
+    }
+
+    fn has_failed(&self) -> bool {
+        let status = self.core.generations.rebase_status_text(&self.core.cx);
+        status.is_some_and(|text| text.starts_with("can't rebase"))
     }
 
     fn partial(&self) -> Option<String> {
@@ -248,7 +254,7 @@ fn a_bad_block_is_refused_and_after_a_crash_only_the_rest_is_fetched() {
     node.is_given(&base.bytes);
     node.asked.remove(0);
     node.is_given(&base.bytes);
-    let told = node.core.generations.rebase_stats.report(node.core.cx.now);
+    let told = node.core.generations.shared.stats.report(node.core.cx.now);
     assert_eq!((told.refused_bytes, told.now.unwrap().done_bytes), (BLOCK, 3 * BLOCK));
 
     // The process is killed. The blocks in the file count after they were verified again. One of them was damaged in
@@ -263,7 +269,7 @@ fn a_bad_block_is_refused_and_after_a_crash_only_the_rest_is_fetched() {
     assert_eq!(node.core.cx.file.generation(), Generation(2));
     assert!(local_file::has_elected_file(&node.core.cx));
     assert_eq!(node.partial(), None);
-    let told = node.core.generations.rebase_stats.report(node.core.cx.now);
+    let told = node.core.generations.shared.stats.report(node.core.cx.now);
     assert_eq!(told.reused_bytes, 2 * BLOCK);
     assert_eq!(told.methods[2].wire_bytes + told.reused_bytes, base.bytes.len() as u64);
     assert_eq!(told.last(), RebaseMethod::Base);
@@ -292,7 +298,7 @@ fn without_an_agreed_root_the_base_hash_exposes_a_wrong_list() {
     node.is_listed(3, &list(&other));
     node.is_given_all(&other);
     assert_eq!(node.core.cx.file.generation(), Generation(1), "that was not the base");
-    assert!(matches!(node.core.generations.rebase, Some(RebaseStage::Failed { .. })));
+    assert!(node.has_failed());
     assert!(node.partial().is_some());
     node.after(1100);
     // The other peer's list is used, and only the wrong block is fetched again.
@@ -361,10 +367,7 @@ fn an_unfinished_base_is_completed_even_after_a_pack() {
     let mut node = Node::start_after(&disk, &packed, std::slice::from_ref(&begun.record));
     assert_eq!((generation(&node), node.partials().len()), (2, 1));
     node.is_told_who_has_it(&[]);
-    assert!(
-        matches!(node.core.generations.rebase, Some(RebaseStage::Failed { .. })),
-        "it is gone everywhere"
-    );
+    assert!(node.has_failed(), "it is gone everywhere");
     node.after(1100);
     assert_eq!((generation(&node), node.partials().len()), (3, 0));
 }

@@ -1,7 +1,7 @@
 use std::sync::Arc;
 
 use super::*;
-use crate::node::handlers::generations::file_name;
+use crate::node::handlers::generations::names::file_name;
 use crate::node::testing::{first_of_three, says};
 use crate::node::{Action, Core};
 use crate::pack::BuildBaseJob;

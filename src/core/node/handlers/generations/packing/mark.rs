@@ -3,18 +3,53 @@
 use packmaster_proto::control::command::Kind as CommandKind;
 use packmaster_proto::control::{PackCancel, PackSeal, RestoreSeal};
 use roaring::RoaringTreemap;
+use serde::{Deserialize, Serialize};
 
-use super::{MarkState, is_proposal_due, restore, settled_seq};
+use super::{PackRun, is_proposal_due, restore};
 use crate::control::{AUTOMATIC, Pack, PackMarkResult};
 use crate::delays::{PROPOSE_AGAIN_MS, RetryTimer};
-use crate::node::handlers::generations::GenerationHandler;
+use crate::node::handlers::generations::stage::Stage;
+use crate::node::state::local_file::settled_seq;
 use crate::node::state::{
     Context, GenerationJob, JobDone, MastershipInfo, consensus, jobs, local_file,
 };
 use crate::pack::{Job, JobError, JobOutcome, MarkJob, MarkResult};
 use crate::replication::wire;
 use crate::shelf;
-use crate::types::Generation;
+use crate::types::{Generation, Seq};
+
+/// The stages of the mark. Read `poll_mark`, `seal_or_extend_mark` and `propose_seal`, in this order.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) enum MarkState {
+    #[default]
+    No,
+    Running {
+        job: u64,
+        extension_count: u32,
+    },
+    /// The pack is to be cancelled. If it still exists after a while, the mark is tried again.
+    Failed {
+        retry_timer: RetryTimer,
+    },
+    /// From now on commits that refer to dead objects are refused.
+    Done {
+        pack_seq: Seq,
+        cut_seq: Seq,
+        /// Length of the new base in bytes, approximately.
+        kept_bytes: u64,
+        proposed: RetryTimer,
+    },
+}
+
+impl Stage for MarkState {
+    fn may_become(&self, next: &MarkState) -> bool {
+        use MarkState::{Done, Failed, No, Running};
+        matches!(
+            (self, next),
+            (No, Running { .. } | Done { .. }) | (Running { .. }, _) | (Failed { .. }, No)
+        )
+    }
+}
 
 /// After this many extensions of the mark the pack is cancelled: clients relink objects faster than it can follow.
 const MARK_EXTENSIONS_MAX: u32 = 50;
@@ -27,7 +62,7 @@ const UNMARKED_BYTES_MAX: u64 = 4 << 20;
 /// The greatest number of bytes that the offset map uses for each object.
 const OFFSET_MAP_SLOT_BYTES: u64 = 8;
 
-impl GenerationHandler {
+impl PackRun {
     pub(super) fn poll_mark(
         &mut self,
         pack: &Pack,
@@ -37,9 +72,9 @@ impl GenerationHandler {
         if !master.is_some_and(|master| master.is_open && master.epoch == pack.started_epoch) {
             return;
         }
-        match &self.pack.mark_state {
+        match &self.mark_state {
             // Other nodes may have synced these transactions before this one.
-            MarkState::No if settled_seq(cx) < self.pack.must_include_seq => {}
+            MarkState::No if settled_seq(cx) < self.must_include_seq => {}
             MarkState::No if cx.control.restoring().is_some() => {
                 let source = restore::current_restore_source(cx).unwrap_or_default();
                 self.begin_restore_mark(&source, cx);
@@ -53,12 +88,12 @@ impl GenerationHandler {
                 let mark = mark.skipping_damage(local_file::damage_map_at(settled_seq(cx), cx));
                 let job = jobs::start_job(GenerationJob::Mark, Job::Mark(mark), cx);
                 slog::info!(cx.log, "pack: marking"; "generation" => pack.generation.0, "at" => settled_seq(cx).0);
-                self.pack.start_phase(cx.now);
-                self.pack.mark_state = MarkState::Running { job, extension_count: 0 };
+                self.start_phase(cx.now);
+                self.mark_state.enter(MarkState::Running { job, extension_count: 0 });
                 cx.request_heartbeat();
             }
             MarkState::Failed { retry_timer: proposed } if is_proposal_due(*proposed, cx) => {
-                self.pack.mark_state = MarkState::No
+                self.mark_state.enter(MarkState::No);
             }
             MarkState::Done { proposed, .. } if is_proposal_due(*proposed, cx) => {
                 self.propose_seal(cx)
@@ -68,8 +103,7 @@ impl GenerationHandler {
     }
 
     pub fn on_mark_job_done(&mut self, done: JobDone, cx: &mut Context) {
-        let state = std::mem::take(&mut self.pack.mark_state);
-        let MarkState::Running { extension_count, .. } = state else { return };
+        let MarkState::Running { extension_count, .. } = self.mark_state else { return };
         cx.request_heartbeat();
         if let Some(source) = restore::current_restore_source(cx) {
             let marked =
@@ -80,7 +114,7 @@ impl GenerationHandler {
         match done.result {
             Ok(JobOutcome::Marked(marked)) => self.seal_or_extend_mark(marked, extension_count, cx),
             Err(error) if !done.has_hit_damaged_block => {
-                self.pack.mark_state = MarkState::Failed { retry_timer: RetryTimer::since(cx.now) };
+                self.mark_state.enter(MarkState::Failed { retry_timer: RetryTimer::since(cx.now) });
                 let advice = match error {
                     JobError::Lost { .. } | JobError::TooDamaged { .. } => {
                         "; if no node and no backup can repair that, see `packmaster ctl salvage`"
@@ -90,7 +124,9 @@ impl GenerationHandler {
                 self.propose_pack_cancel(&format!("{error}{advice}"), cx);
             }
             // The mark starts again when the file is repaired.
-            _ => {}
+            _ => {
+                self.mark_state.enter(MarkState::No);
+            }
         }
     }
 
@@ -99,21 +135,26 @@ impl GenerationHandler {
             && (tail_avoids_dead_objects(&marked, cx) || mutant!(MarkNotRechecked))
         {
             slog::info!(cx.log, "pack: marked"; "p" => marked.p.0, "f" => marked.f.0, "kept" => marked.kept.len(),
-                "dead" => marked.dead.len(), "took_ms" => cx.now.since_ms(self.pack.phase_started_at));
+                "dead" => marked.dead.len(), "took_ms" => cx.now.since_ms(self.phase_started_at));
             cx.file.set_dead_oids(Some(std::mem::take(&mut marked.dead)));
             let proposed = RetryTimer::since(cx.now);
             let kept_bytes = marked.kept_bytes + OFFSET_MAP_SLOT_BYTES * marked.kept.len();
-            self.pack.mark_state =
-                MarkState::Done { pack_seq: marked.p, cut_seq: marked.f, kept_bytes, proposed };
+            self.mark_state.enter(MarkState::Done {
+                pack_seq: marked.p,
+                cut_seq: marked.f,
+                kept_bytes,
+                proposed,
+            });
             cx.drop_on_other_thread(marked);
             self.propose_seal(cx);
         } else if extensions >= MARK_EXTENSIONS_MAX {
+            self.mark_state.enter(MarkState::No);
             cx.drop_on_other_thread(marked);
             self.propose_pack_cancel("clients change objects faster than the mark can follow", cx);
         } else {
             let mark = MarkJob::extend(cx.file.shelf().name().to_string(), marked, settled_seq(cx));
             let job = jobs::start_job(GenerationJob::Mark, Job::Mark(mark), cx);
-            self.pack.mark_state = MarkState::Running { job, extension_count: extensions + 1 };
+            self.mark_state.enter(MarkState::Running { job, extension_count: extensions + 1 });
         }
     }
 
@@ -130,12 +171,12 @@ impl GenerationHandler {
         if !is_master_of_pack || mutant!(LateSealBuilt) {
             return false;
         }
-        !matches!(&self.pack.mark_state, MarkState::Done { pack_seq, cut_seq, .. }
+        !matches!(&self.mark_state, MarkState::Done { pack_seq, cut_seq, .. }
             if *pack_seq == seal.mark_start_seq && *cut_seq == seal.cut_seq)
     }
 
     pub(super) fn cancel_pack_for_foreign_seal(&mut self, seal: &PackMarkResult, cx: &mut Context) {
-        if !self.pack.foreign_seal_cancel_timer.take_if_due(PROPOSE_AGAIN_MS, cx.now) {
+        if !self.foreign_seal_cancel_timer.take_if_due(PROPOSE_AGAIN_MS, cx.now) {
             return;
         }
         cx.request_heartbeat();
@@ -147,9 +188,8 @@ impl GenerationHandler {
     }
 
     pub(super) fn propose_seal(&mut self, cx: &mut Context) {
-        let Some((id, generation)) = self.pack.pack_and_generation else { return };
-        let MarkState::Done { pack_seq, cut_seq, kept_bytes, ref mut proposed } =
-            self.pack.mark_state
+        let Some((id, generation)) = self.pack_and_generation else { return };
+        let MarkState::Done { pack_seq, cut_seq, kept_bytes, ref mut proposed } = self.mark_state
         else {
             return;
         };
@@ -175,7 +215,7 @@ impl GenerationHandler {
         if cx.control.restoring().is_some() {
             // The sizes of a restore say nothing about garbage.
             let seal = Some(PackSeal { file_bytes: 0, tail_bytes: 0, ..seal });
-            let sealed = RestoreSeal { seal, reuses_oids: self.pack.restore_reuses_oids };
+            let sealed = RestoreSeal { seal, reuses_oids: self.restore.reuses_oids() };
             return consensus::propose(CommandKind::RestoreSeal(sealed), cx);
         }
         consensus::propose(CommandKind::PackSeal(seal), cx);
@@ -183,7 +223,7 @@ impl GenerationHandler {
 
     fn propose_pack_cancel(&mut self, why: &str, cx: &mut Context) {
         slog::warn!(cx.log, "pack: cancelled"; "why" => why);
-        let Some((id, generation)) = self.pack.pack_and_generation else { return };
+        let Some((id, generation)) = self.pack_and_generation else { return };
         let why = why.to_string();
         let asked_by = AUTOMATIC.into();
         let cancel = PackCancel { pack: id.0, generation: generation.0, why, asked_by };

@@ -1,63 +1,68 @@
-//! How far a pack has come on this node, for the status, and how much of the file is garbage.
+//! How far a pack has come on this node, for the status.
 
 use packmaster_proto::control::PackProgress;
 use serde::{Deserialize, Serialize};
 
-use super::{BuildState, MarkState};
+use super::{BuildState, MarkState, PackRun};
 use crate::control::PackObstacle;
-use crate::node::handlers::generations::GenerationHandler;
-use crate::node::handlers::generations::new_base::NewBaseStage;
-use crate::node::state::{Context, KnownMark, local_file};
+use crate::node::handlers::generations::base_fetch::BaseFetch;
+use crate::node::handlers::generations::new_base::NewBase;
+use crate::node::handlers::generations::shared::Shared;
+use crate::node::state::{Context, local_file};
 use crate::replication::wire;
 
 /// The progress of a job: an estimate in permille, and the bytes that it has read and written.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub struct PackJobProgress {
-    pub(super) permille: u32,
-    pub(super) processed_bytes: u64,
+    permille: u32,
+    processed_bytes: u64,
 }
 
 fn is_own_base_disputed(cx: &Context) -> bool {
     cx.control.pack().is_some_and(|pack| pack.has_disputed_base(cx.setup.id))
 }
 
-impl GenerationHandler {
+impl PackRun {
+    pub fn on_job_progress(&mut self, job: u64, permille: u32, processed_bytes: u64) {
+        if self.has_job(job) {
+            self.job_progress = PackJobProgress { permille, processed_bytes };
+        }
+    }
+
     /// The progress of the pack, for this node's heartbeats. None if there is no pack.
-    pub fn pack_progress(&self, cx: &Context) -> Option<PackProgress> {
-        let (id, generation) = self.pack.pack_and_generation?;
+    pub fn progress(&self, shared: &Shared, cx: &Context) -> Option<PackProgress> {
+        let (id, generation) = self.pack_and_generation?;
         let is_ready =
             || cx.file.next_complete().is_some() || local_file::is_rechaining_in_batches(cx);
-        let phase = match (&self.pack.mark_state, &self.pack.build_state) {
+        let phase = match (&self.mark_state, &self.build_state) {
             (_, BuildState::Failed(why)) => PackObstacle::Failed(why).to_string(),
             (_, BuildState::Following { .. }) if is_ready() => "ready".into(),
             (_, BuildState::Following { .. }) => "rechain".into(),
-            (_, BuildState::Making { base: NewBaseStage::Built { .. }, .. })
-                if is_own_base_disputed(cx) =>
+            (_, BuildState::Making { base, .. })
+                if base.built().is_some() && is_own_base_disputed(cx) =>
             {
                 "differs: another node has built another base, and a third must settle it".into()
             }
-            (_, BuildState::Making { base: NewBaseStage::Building { .. }, .. }) => "build".into(),
+            (_, BuildState::Making { base, .. }) if base.is_building() => "build".into(),
             (_, BuildState::Making { .. }) => "verify".into(),
             (MarkState::Running { .. }, _) => "mark".into(),
-            _ if self.base_fetch.is_some() && self.pack.fetched_restore.is_some() => "fetch".into(),
-            _ if let Some(why) = &self.pack.why_cannot_build_restore => {
+            _ if self.restore_fetch().is_some_and(BaseFetch::is_downloading) => "fetch".into(),
+            _ if let Some(why) = self.restore.why_cannot_build() => {
                 PackObstacle::LacksState(why).to_string()
             }
             _ => "wait".into(),
         };
-        let (done, total) = self.pack_done_and_total_bytes(cx);
-        let permille = match &self.pack.build_state {
+        let (done, total) = self.done_and_total_bytes(shared, cx);
+        let permille = match &self.build_state {
             _ if total > 0 => (u128::from(done) * 1000 / u128::from(total)) as u32,
             BuildState::Following { .. } => 1000,
             _ => 0,
         };
-        let ran_us = cx.now.mono_us.saturating_sub(self.pack.phase_started_at.mono_us).max(1);
+        let ran_us = cx.now.mono_us.saturating_sub(self.phase_started_at.mono_us).max(1);
         let bytes_per_s = u128::from(done) * 1_000_000 / u128::from(ran_us);
-        let base_hash = match &self.pack.build_state {
-            BuildState::Making { base: NewBaseStage::Built { built, .. }, .. } => {
-                Some(built.base_hash)
-            }
-            _ => cx.file.next_file().map(|next| next.shelf.base_hash()),
+        let base_hash = match self.new_base().and_then(NewBase::built) {
+            Some((built, _)) => Some(built.base_hash),
+            None => cx.file.next_file().map(|next| next.shelf.base_hash()),
         };
         Some(PackProgress {
             pack: id.0,
@@ -65,7 +70,7 @@ impl GenerationHandler {
             phase,
             permille,
             base_hash: base_hash.map(wire::put_chain).unwrap_or_default(),
-            is_base_wrong: self.pack.is_base_wrong,
+            is_base_wrong: self.is_base_wrong,
             done_bytes: done,
             total_bytes: total,
             bytes_per_s: bytes_per_s as u64,
@@ -74,19 +79,20 @@ impl GenerationHandler {
     }
 
     /// The bytes that the present activity has processed, and its total. Both are 0 while the node waits.
-    fn pack_done_and_total_bytes(&self, cx: &Context) -> (u64, u64) {
-        if self.pack.fetched_restore.is_some()
-            && let Some(fetch) = self.rebase_stats.report(cx.now).now
+    fn done_and_total_bytes(&self, shared: &Shared, cx: &Context) -> (u64, u64) {
+        if self.restore.has_begun_to_fetch()
+            && let Some(fetch) = shared.stats.report(cx.now).now
         {
             return (fetch.done_bytes, fetch.total_bytes);
         }
-        if self.pack.running_jobs().next().is_some() {
-            let PackJobProgress { permille, processed_bytes: moved } = self.pack.job_progress;
+        if self.running_jobs().next().is_some() {
+            let PackJobProgress { permille, processed_bytes: moved } = self.job_progress;
             let by_share = u128::from(moved) * 1000 / u128::from(permille.clamp(1, 1000));
-            let total = self.estimated_job_io_bytes(cx).unwrap_or(by_share as u64).max(moved);
+            let total =
+                self.estimated_job_io_bytes(shared, cx).unwrap_or(by_share as u64).max(moved);
             return (moved, if permille == 0 { 0 } else { total });
         }
-        let BuildState::Following { .. } = self.pack.build_state else { return (0, 0) };
+        let BuildState::Following { .. } = self.build_state else { return (0, 0) };
         let Some(next) = cx.file.next_file() else { return (0, 0) };
         let done = next.shelf.tip().offset - next.shelf.base_end();
         let here = cx.file.shelf().end_of(next.shelf.tip().seq).unwrap_or(cx.file.tip().offset);
@@ -96,53 +102,19 @@ impl GenerationHandler {
     /// About how many bytes the running job reads and writes. A mark reads the file, and then what is kept. A build
     /// does the same, reads what is kept again to copy it, writes the base, and reads it back. None if the number can
     /// only be estimated from the progress of the job.
-    fn estimated_job_io_bytes(&self, cx: &Context) -> Option<u64> {
+    fn estimated_job_io_bytes(&self, shared: &Shared, cx: &Context) -> Option<u64> {
         let file = cx.file.tip().offset;
-        match (&self.pack.mark_state, &self.pack.build_state) {
-            (_, BuildState::Making { base: NewBaseStage::Building { .. }, .. }) => {
+        match (&self.mark_state, &self.build_state) {
+            (_, BuildState::Making { base, .. }) if base.is_building() => {
                 let seal =
                     cx.control.pack()?.mark_result.as_ref().filter(|seal| seal.file_bytes != 0)?;
                 Some(seal.file_bytes + 4 * seal.kept_bytes)
             }
             (MarkState::Running { .. }, BuildState::Waiting) => {
-                Some(2 * file - self.estimated_garbage_bytes(cx))
+                Some(2 * file - shared.garbage.bytes(cx))
             }
             _ => None,
         }
-    }
-
-    /// Notes the garbage that the pack's mark has found and that the index does not know: unreachable objects. The
-    /// amount stays valid for the generation, even if the pack is cancelled.
-    pub fn record_garbage_from_seal(&mut self, cx: &mut Context) {
-        let Some(pack) = cx.control.pack() else { return };
-        let Some(seal) = pack.mark_result.clone() else { return };
-        let is_new = self.pack.garbage_recorded_pack != Some(pack.id);
-        if is_new && seal.file_bytes != 0 && cx.file.generation() < pack.generation {
-            let garbage = seal.file_bytes.saturating_sub(seal.kept_bytes);
-            let dead = garbage.saturating_sub(cx.file.shelf().garbage_bytes());
-            self.generation_and_dead_bytes = (cx.file.generation(), dead);
-            self.pack.garbage_recorded_pack = Some(pack.id);
-            self.space.adopt_mark_of_pack(&seal, cx);
-        }
-    }
-
-    /// Estimates how many bytes of the current file a pack would drop: replaced records and unreachable objects. Only a
-    /// mark of this generation finds unreachable objects, and more may have become unreachable since. So their estimate
-    /// is at least the bytes committed since the last pack, times the share of garbage that the last mark found.
-    pub fn estimated_garbage_bytes(&self, cx: &Context) -> u64 {
-        let likely_of = |bytes: u64| {
-            (u128::from(bytes) * u128::from(cx.control.garbage_permille()) / 1000) as u64
-        };
-        if let Some(KnownMark { found, indexed_garbage_bytes, .. }) = cx.file.last_mark() {
-            let replaced = cx.file.shelf().garbage_bytes().saturating_sub(indexed_garbage_bytes);
-            let likely = likely_of(cx.file.tip().offset - found.file_bytes);
-            return (found.file_bytes - found.live_bytes + replaced.max(likely))
-                .min(cx.file.tip().offset);
-        }
-        let (generation, dead) = self.generation_and_dead_bytes;
-        let dead = if generation == cx.file.generation() { dead } else { 0 };
-        let likely = likely_of(cx.file.bytes_after_base());
-        (cx.file.shelf().garbage_bytes() + dead.max(likely)).min(cx.file.tip().offset)
     }
 }
 
@@ -182,7 +154,7 @@ mod tests {
         core.generations.pack.build_state =
             BuildState::Following { proposed: RetryTimer::default() };
         let told = |core: &Core| {
-            let told = core.generations.pack_progress(&core.cx).unwrap();
+            let told = core.generations.pack.progress(&core.generations.shared, &core.cx).unwrap();
             (told.phase, told.permille)
         };
         assert_eq!(told(&core), ("rechain".into(), 0));

@@ -5,7 +5,7 @@ use packmaster_proto::control::{GenerationRecord, Opened, PackSeal, PackStart};
 use roaring::RoaringTreemap;
 
 use super::*;
-use crate::node::handlers::generations::file_name;
+use crate::node::handlers::generations::names::file_name;
 use crate::node::state::local_file;
 use crate::node::testing::{
     asked_for, carry_out, decide, elect_second, first_of_three, make_open_master, own_generation,
@@ -241,7 +241,7 @@ fn a_pack_contains_everything_that_was_committed_when_it_was_requested() {
     };
     core.generations.pack.must_include_seq = core.cx.file.committed();
     let marks = |core: &mut Core| {
-        core.generations.poll_mark(&pack, core.role.mastership_info(), &mut core.cx);
+        core.generations.pack.poll_mark(&pack, core.role.mastership_info(), &mut core.cx);
         asked_for(core)
             .iter()
             .filter(|it| matches!(it, Action::Job { work: Job::Mark(_), .. }))

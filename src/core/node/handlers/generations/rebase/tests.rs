@@ -8,11 +8,11 @@ use packmaster_proto::replication::client_request::Ask;
 use packmaster_proto::replication::{ClientReply, ClientRequest, RegisterReply};
 
 use super::*;
-use crate::node::handlers::generations::{file_name, temporary_base_name};
+use crate::node::handlers::generations::names::{file_name, temporary_base_name};
 use crate::node::state::local_file;
 use crate::node::testing::{asked_for, carry_out, elect_second, first_of, first_of_three, says};
 use crate::node::{Action, Core, Input};
-use crate::pack::{BuildBaseJob, FinishedBase};
+use crate::pack::{BuildBaseJob, FinishedBase, Job, JobOutcome};
 use crate::replication::wire;
 use crate::shelf::testing::commit;
 use crate::storage::layer::{DiskLayer, FileLayer};
@@ -61,6 +61,17 @@ impl FileLayer for FlakyFile {
     }
 }
 
+fn rechain_tail(core: &mut Core, base: Shelf, record: GenerationRecord) {
+    let generations = &mut core.generations;
+    generations.rebase.rechain_tail_onto_base(
+        base,
+        record,
+        None,
+        &mut generations.shared,
+        &mut core.cx,
+    );
+}
+
 fn node(disk: &Flaky) -> Core {
     first_of(1, Arc::new(disk.clone()), Now { mono_us: 1, wall_us: 1 })
 }
@@ -92,13 +103,13 @@ fn a_failed_read_during_a_rebase_leaves_no_transactions_behind() {
     let rebase = |core: &mut Core, fails: bool| {
         let base = Shelf::open(&disk, "base.durus").unwrap().shelf;
         disk.fails.store(fails, Ordering::Relaxed);
-        core.generations.rechain_tail_onto_base(base, record.clone(), None, &mut core.cx);
+        rechain_tail(core, base, record.clone());
         asked_for(core);
         disk.fails.store(false, Ordering::Relaxed);
     };
     rebase(&mut core, true);
     assert_eq!((core.cx.file.generation(), core.cx.file.tip().seq), (Generation(1), tip));
-    assert!(matches!(core.generations.rebase, Some(RebaseStage::Failed { .. })), "it tries again");
+    assert!(matches!(core.generations.rebase.stage, RebaseStage::Failed(_)), "it tries again");
     rebase(&mut core, false);
     assert_eq!((core.cx.file.generation(), core.cx.file.tip().seq), (Generation(2), tip));
 }
@@ -157,7 +168,7 @@ fn a_long_tail_is_re_chained_in_steps_and_its_objects_are_not_reported_as_remove
     core.clients
         .on_client_input(Input::ClientOpened { conn, access: Default::default() }, &mut core.cx);
     let base = Shelf::open(&disk, "base.durus").unwrap().shelf;
-    core.generations.rechain_tail_onto_base(base, record, None, &mut core.cx);
+    rechain_tail(&mut core, base, record);
     out.append(&mut asked_for(&mut core));
     assert_eq!(core.cx.file.generation(), Generation(1), "it takes more than one step");
     core.cx.file.set_committed(tip);
@@ -218,13 +229,9 @@ fn a_base_is_opened_after_its_own_rename_and_not_after_an_earlier_one_to_the_sam
     let (base_hash, removed) = (record.base_hash, RoaringTreemap::new());
     let (generation, tip) = (record.number, Tip::default());
     let built = FinishedBase { generation, base_hash, base_len: 1, blocks: None, tip, removed };
-    let base_stage = NewBaseStage::rename_agreed_base(
-        temporary_base_name(2),
-        built,
-        record.number,
-        &mut core.cx,
-    );
-    core.generations.rebase = Some(RebaseStage::Making { base_stage, record });
+    let mut base = NewBase::built_for_test(temporary_base_name(2), built);
+    base.accept(&mut core.cx);
+    core.generations.rebase.stage.enter(RebaseStage::Building { base, record });
     let is_rename = |action: &Action| match action {
         Action::Disk { task, work: DiskTask::Rename { .. } } => Some(*task),
         _ => None,

@@ -7,6 +7,7 @@ use super::*;
 use crate::node::handlers::role::Role;
 use crate::node::testing::{asked_for, decide, first_of_three, says};
 use crate::node::{Action, Core, Input};
+use crate::replication::wire::Position;
 use crate::storage::mem::MemDisk;
 use crate::storage::task::{DiskTask, DiskTaskResult};
 use crate::types::Epoch;
@@ -44,7 +45,7 @@ fn is_elected(core: &mut Core, epoch: u64, reason: Reason, floor: Tip) -> Vec<Ac
     };
     decide(core, Command::Elect(elect));
     core.act_on_election_phase(None);
-    core.role.poll_master(core.generations.tail_fetch.is_some(), &mut core.cx);
+    core.role.poll_master(core.generations.is_fetching_tail(), &mut core.cx);
     asked_for(core)
 }
 
@@ -73,6 +74,17 @@ fn the_floor_of_an_earlier_election_is_not_waited_for() {
     assert!(!has_started(&core), "it lacks the floor");
     is_elected(&mut core, 6, Reason::NotOpened, own);
     assert!(has_started(&core), "it has everything that this election requires");
+}
+
+/// Node 1 asks node 2 for the transactions up to `tip`. Returns the id of the fetch.
+fn fetch_floor(core: &mut Core, tip: Tip) -> u64 {
+    let id = core.cx.jobs.allocate_job_id() + 1;
+    core.generations.fetch_floor(
+        Position { tip, ..core.cx.file.durable_position() },
+        NodeId(2),
+        &mut core.cx,
+    );
+    id
 }
 
 /// The offset that the node asks for.
@@ -110,15 +122,7 @@ fn a_long_transaction_is_fetched_in_pieces() {
     let theirs = [&long.bytes[..], &short.bytes[..]].concat();
     let file_len = own.offset + theirs.len() as u64;
     let floor = Tip { epoch: Epoch(1), seq: short_seq, offset: file_len, chain: short.chain };
-    core.generations.start_tail_fetch(
-        TailFetchGoal::Floor(floor),
-        core.cx.file.generation(),
-        core.cx.file.base_hash(),
-        NodeId(2),
-        &mut core.cx,
-    );
-    core.generations.poll_tail_fetch(&mut core.cx);
-    let id = core.generations.tail_fetch.as_ref().unwrap().id;
+    let id = fetch_floor(&mut core, floor);
     let found = pb::ProbeReply {
         id,
         has_file: true,
@@ -161,7 +165,7 @@ fn at(ms: u64) -> Now {
 }
 
 fn probes_of(core: &mut Core, mut out: Vec<Action>) -> usize {
-    core.generations.poll_tail_fetch(&mut core.cx);
+    core.generations.poll_tail_fetch(TailFetchInput::Poll, &mut core.cx);
     out.append(&mut asked_for(core));
     probes(&out)
 }
@@ -172,16 +176,8 @@ fn probes_of(core: &mut Core, mut out: Vec<Action>) -> usize {
 fn a_node_that_lacks_the_floor_is_asked_again_once_after_a_pause() {
     let mut core = first_of_three(Arc::new(MemDisk::default()), at(0));
     let floor = Tip { epoch: Epoch(1), seq: Seq(9), ..core.cx.file.tip() };
-    let (generation, base_hash) = (core.cx.file.generation(), core.cx.file.base_hash());
-    core.generations.start_tail_fetch(
-        TailFetchGoal::Floor(floor),
-        generation,
-        base_hash,
-        NodeId(2),
-        &mut core.cx,
-    );
+    let id = fetch_floor(&mut core, floor);
     assert_eq!(probes_of(&mut core, Vec::new()), 1);
-    let id = core.generations.tail_fetch.as_ref().unwrap().id;
     for ms in 1..4 {
         let no = Kind::ProbeReply(pb::ProbeReply { id, ..pb::ProbeReply::default() });
         let out = says(&mut core, at(ms), 2, no);
@@ -198,16 +194,17 @@ fn a_node_that_lacks_the_floor_is_asked_again_once_after_a_pause() {
     assert_eq!(probes_of(&mut core, Vec::new()), 1);
 }
 
-/// Which nodes are asked, by these actions and by the next step of the fetch.
-fn asked(core: &mut Core, ms: u64, mut out: Vec<Action>) -> Vec<u64> {
+/// Which nodes the fetch asks after this input.
+fn asked(core: &mut Core, fetch: &mut TailFetch, ms: u64, input: TailFetchInput) -> Vec<u64> {
     core.cx.now = at(ms);
-    core.generations.poll_tail_fetch(&mut core.cx);
-    out.append(&mut asked_for(core));
+    for input in [input, TailFetchInput::Poll] {
+        assert!(matches!(fetch.step(input, &mut RebaseStats::default(), &mut core.cx), Ok(None)));
+    }
     let probe = |action: &Action| match action {
         Action::Send { to, message } if matches!(message.kind, Some(Kind::Probe(_))) => Some(to.0),
         _ => None,
     };
-    out.iter().filter_map(probe).collect()
+    asked_for(core).iter().filter_map(probe).collect()
 }
 
 /// Regression: a restarted node has its older files closed. It said so at the first question, and the next node
@@ -217,20 +214,17 @@ fn a_peer_that_is_opening_the_file_is_asked_again() {
     let mut core = first_of_three(Arc::new(MemDisk::default()), at(0));
     let (generation, base_hash) = (core.cx.file.generation(), core.cx.file.base_hash());
     let goal = TailFetchGoal::OldTail { cut_seq: Seq(9), cut_chain: Chain([9; 20]) };
-    core.generations.start_tail_fetch(goal, generation, base_hash, NodeId(2), &mut core.cx);
-    assert_eq!(asked(&mut core, 0, Vec::new()), [2]);
-    let id = core.generations.tail_fetch.as_ref().unwrap().id;
-    let opens = |core: &mut Core, ms: u64| {
-        let reply = pb::ProbeReply { id, opening: true, ..pb::ProbeReply::default() };
-        let out = says(core, at(ms), 2, Kind::ProbeReply(reply));
-        asked(core, ms, out)
-    };
+    let mut fetch = TailFetch::start(goal, generation, base_hash, NodeId(2), &mut core.cx);
+    let reply = pb::ProbeReply { id: fetch.id, opening: true, ..pb::ProbeReply::default() };
+    let opening = || TailFetchInput::ProbeReply(NodeId(2), Box::new(reply.clone()));
+    let mut asked = |ms, input| asked(&mut core, &mut fetch, ms, input);
+    assert_eq!(asked(0, TailFetchInput::Poll), [2]);
     let mut ms = 1;
     while ms < OPENING_PATIENCE_MS {
-        assert_eq!(opens(&mut core, ms), [0; 0], "after {ms} ms");
-        assert_eq!(asked(&mut core, ms + ASK_OPENING_AGAIN_MS - 1, Vec::new()), [0; 0]);
+        assert_eq!(asked(ms, opening()), [0; 0], "after {ms} ms");
+        assert_eq!(asked(ms + ASK_OPENING_AGAIN_MS - 1, TailFetchInput::Poll), [0; 0]);
         ms += ASK_OPENING_AGAIN_MS;
-        assert_eq!(asked(&mut core, ms, Vec::new()), [2], "after {ms} ms");
+        assert_eq!(asked(ms, TailFetchInput::Poll), [2], "after {ms} ms");
     }
-    assert_eq!(opens(&mut core, ms), [3], "no file takes that long to open");
+    assert_eq!(asked(ms, opening()), [3], "no file takes that long to open");
 }

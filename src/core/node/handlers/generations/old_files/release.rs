@@ -2,18 +2,16 @@
 
 use packmaster_proto::control::{ReleasedFile, RetentionClass};
 
-use super::GenerationHandler;
-use super::old_files::{OldFiles, RetainedFile};
+use super::{OldFiles, RetainedFile};
 use crate::control::Member;
-use crate::node::state::{Context, WaitingCommits, local_file, peers};
-use crate::policy::disk_space;
+use crate::node::state::{Context, peers};
 use crate::policy::keep::why_was_kept_text;
 
 const REPORTED_RELEASES_MAX: usize = 8;
 
 /// Whether a part of the needed space is of use.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum SpaceNeed {
+pub enum SpaceNeed {
     /// A file or a transaction: nothing is released if all older files together are not enough.
     Whole,
     /// The next commits.
@@ -28,7 +26,7 @@ impl OldFiles {
     }
 
     /// Releases files if less than `needed` bytes are free. Returns whether that much space is about to become free.
-    pub(super) fn remove_files_for_space(
+    pub fn remove_files_for_space(
         &mut self,
         needed: u64,
         need: SpaceNeed,
@@ -68,7 +66,7 @@ impl OldFiles {
     }
 
     /// Releases one file after a write has found no space, whatever is reported as free. Returns whether there was one.
-    pub(super) fn remove_next_file(&mut self, cx: &mut Context) -> bool {
+    pub fn remove_next_file(&mut self, cx: &mut Context) -> bool {
         self.classify_for_retention(cx);
         let next = self.removable_files(cx).min_by_key(|file| (file.class, file.generation));
         let Some(name) = next.map(|file| file.name.clone()) else { return false };
@@ -133,23 +131,5 @@ impl OldFiles {
             class: class.into(),
             wall_us: cx.now.wall_us,
         });
-    }
-}
-
-impl GenerationHandler {
-    /// Releases what the next commits need beside the file of a pack, and what a transaction waits for.
-    pub(super) fn release_files_for_commits(&mut self, waiting: WaitingCommits, cx: &mut Context) {
-        let file_bytes = cx.file.tip().offset;
-        let sizes = local_file::file_sizes(cx).filter(|_| self.pack.is_writing_new_file());
-        let unwritten_bytes =
-            sizes.map_or(0, |sizes| sizes.live_bytes.saturating_sub(self.space.new_file_bytes));
-        let ahead_bytes = if !mutant!(OldFileReleasedEarly) { unwritten_bytes } else { file_bytes };
-        let needed = disk_space::reserve_bytes_for_commits(file_bytes) + ahead_bytes;
-        self.old_files.remove_files_for_space(needed, SpaceNeed::AnyPart, cx);
-        let own_commit = (waiting.bytes > 0 && !waiting.are_held_for_pack).then_some(waiting.bytes);
-        if let Some(bytes) = own_commit.or(cx.file.awaited_space_bytes()) {
-            let needed = disk_space::needed_to_write_file(bytes);
-            self.old_files.remove_files_for_space(needed, SpaceNeed::Whole, cx);
-        }
     }
 }

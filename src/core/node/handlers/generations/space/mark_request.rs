@@ -8,7 +8,7 @@ use packmaster_proto::admin::{AdminReply, AdminRequest, PackVerb, RefusalCode};
 use packmaster_proto::control::Beat;
 use serde::{Deserialize, Serialize};
 
-use super::GenerationHandler;
+use super::DiskSpace;
 use crate::node::state::{Context, consensus};
 use crate::policy::pack_start::{Purpose, StartObstacle};
 use crate::types::Now;
@@ -65,7 +65,7 @@ impl MarkRequest {
     }
 }
 
-impl GenerationHandler {
+impl DiskSpace {
     /// The reply to a request for a pack, if the leader should not decide on it yet.
     pub fn refuse_pack_while_measuring(
         &mut self,
@@ -80,7 +80,7 @@ impl GenerationHandler {
         }
         let start = consensus::controller_view(own, cx).pack_facts().check_start(Purpose::Pack);
         let why = start.err().filter(|why| matches!(why, StartObstacle::NoRoom(..)))?;
-        let mark_request = &mut self.space.mark_request;
+        let mark_request = &mut self.mark_request;
         if !mark_request.is_being_shared(cx.now) {
             *mark_request = mark_request.renewed(cx);
         }

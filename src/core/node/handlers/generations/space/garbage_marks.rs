@@ -6,8 +6,7 @@
 use packmaster_proto::control::GarbageMark;
 use serde::{Deserialize, Serialize};
 
-use super::packing::settled_seq;
-use super::space::{has_same_file, peer_heartbeats};
+use super::{has_same_file, peer_heartbeats};
 use crate::delays::{FRUITLESS_MARK_PAUSE_MS, FRUITLESS_MARK_PAUSE_MS_MAX, GARBAGE_MARK_AGAIN_MS};
 use crate::node::state::{
     Context, GenerationJob, JobDone, KnownMark, MarkOrigin, jobs, local_file,
@@ -168,7 +167,7 @@ impl GarbageMarks {
     }
 
     pub(super) fn mark_if_due(&mut self, sizes: &FileSizes, cause: MarkCause, cx: &mut Context) {
-        let seq = settled_seq(cx);
+        let seq = local_file::settled_seq(cx);
         let Some(file_bytes) = cx.file.shelf().end_of(seq) else { return };
         if self.running.is_some()
             || !cx.control.is_open()

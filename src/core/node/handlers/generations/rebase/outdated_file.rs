@@ -10,15 +10,17 @@
 //!
 //! The node makes a blank file current and restarts, so that nothing keeps the old files open. The start removes them.
 
-use packmaster_proto::control::Beat;
 use serde::{Deserialize, Serialize};
 
-use super::GenerationHandler;
-use super::rebase::{RebaseStage, is_own_base_the_agreed_one};
-use super::release::SpaceNeed;
+use super::{Rebase, RebaseStage, is_own_base_the_agreed_one};
+use crate::node::handlers::generations::attempts::FailedAttempt;
+use crate::node::handlers::generations::old_files::{OldFiles, SpaceNeed};
+use crate::node::handlers::generations::room::{
+    base_bytes, has_current_file, has_room_beside_base, master_heartbeat,
+};
+use crate::node::handlers::generations::stage::Stage;
 use crate::node::state::{Context, DiskTaskPurpose, local_file, peers};
 use crate::policy::disk_space::needed_to_write_file;
-use crate::policy::eligible;
 use crate::replication::quorum::majority;
 use crate::shelf::{self, Shelf};
 use crate::storage::task::{DiskTask, generation_of};
@@ -68,27 +70,6 @@ fn has_spare_blank(disk: &dyn Disk) -> bool {
         .is_ok_and(|it| it == Some(blank))
 }
 
-/// The master's heartbeat, if it is about the current generation.
-fn master_heartbeat(cx: &Context) -> Option<&Beat> {
-    let beat = cx.peers.health().heartbeat(cx.control.mastership()?.master)?;
-    has_current_file(beat, cx).then_some(beat)
-}
-
-fn has_current_file(beat: &Beat, cx: &Context) -> bool {
-    eligible::counts(beat, cx.control.generation().map(|it| (it.number, Some(it.base_hash))))
-}
-
-fn base_bytes(master: &Beat) -> u64 {
-    master.file_bytes.saturating_sub(master.tail_bytes)
-}
-
-/// Whether `more_bytes` fit on the disk together with the current generation's base. True if that is not known.
-pub(super) fn has_room_beside_base(more_bytes: u64, cx: &Context) -> bool {
-    let wanted = more_bytes.saturating_add(master_heartbeat(cx).map_or(0, base_bytes));
-    let room = cx.file.capacity().map(|it| it.bytes.saturating_sub(cx.file.tip().offset));
-    room.is_none_or(|room| room >= needed_to_write_file(wanted))
-}
-
 fn do_others_hold_all(cx: &Context) -> bool {
     let epoch = cx.control.epoch();
     let has_epoch_start = |id: &&NodeId| {
@@ -122,9 +103,15 @@ fn last_shared_tip(cx: &Context) -> Option<Tip> {
     shared.filter(|shared| shared.seq >= cx.file.committed())
 }
 
-impl GenerationHandler {
-    /// Returns true if the rebase can begin. Otherwise this has begun to make room, or waits.
-    pub(super) fn make_room_for_rebase(&mut self, cx: &mut Context) -> bool {
+impl Rebase {
+    /// Returns true if the rebase can begin. Otherwise this has begun to make room, or waits. `written_bytes`: how much
+    /// of a new file is on the disk already.
+    pub(super) fn make_room_for_rebase(
+        &mut self,
+        written_bytes: u64,
+        old_files: &mut OldFiles,
+        cx: &mut Context,
+    ) -> bool {
         let waited_for = self.room_wait.take();
         let (Some(master), Some(capacity)) = (master_heartbeat(cx), cx.file.capacity()) else {
             return true;
@@ -133,8 +120,8 @@ impl GenerationHandler {
         let wait = if capacity.bytes < needed_to_write_file(master.file_bytes) {
             RoomWait::TooLong
         } else if has_room_beside_base(0, cx) || cx.file.shelf().is_blank() {
-            let lacking = needed.saturating_sub(self.space.new_file_bytes);
-            if !self.old_files.remove_files_for_space(lacking, SpaceNeed::Whole, cx) {
+            let lacking = needed.saturating_sub(written_bytes);
+            if !old_files.remove_files_for_space(lacking, SpaceNeed::Whole, cx) {
                 return true;
             }
             RoomWait::Freeing
@@ -142,7 +129,7 @@ impl GenerationHandler {
             // Files that were removed a moment ago may still take space.
             RoomWait::Freeing
         } else {
-            let Err(wait) = self.give_up_outdated_file(needed, cx) else {
+            let Err(wait) = give_up_outdated_file(needed, old_files, cx) else {
                 self.room_wait = waited_for;
                 return false;
             };
@@ -155,41 +142,45 @@ impl GenerationHandler {
         }
         cx.file.mark_behind_for_lack_of_space();
         self.room_wait = Some(wait);
-        self.rebase = Some(RebaseStage::Failed { why: wait.to_string(), at: cx.now });
+        self.stage.enter(RebaseStage::Failed(FailedAttempt::new(wait.to_string(), cx.now)));
         false
     }
+}
 
-    /// Takes the next step: saves the orphans, or replaces the file. `needed`: the space for the base.
-    fn give_up_outdated_file(&mut self, needed: u64, cx: &mut Context) -> Result<(), RoomWait> {
-        if !do_others_hold_all(cx) && !mutant!(FileGivenUpEarly) {
-            return Err(RoomWait::NoMajority);
-        }
-        // The older files must go as well, also if an operator has to move this one.
-        self.old_files.remove_files_for_space(needed, SpaceNeed::AnyPart, cx);
-        let ours = cx.file.generation();
-        let is_history_known =
-            cx.control.generation_record(ours).is_some() || cx.control.rescues().is_empty();
-        let shared = last_shared_tip(cx)
-            .filter(|_| is_history_known && is_own_base_the_agreed_one(ours, cx));
-        let shared = shared.ok_or(RoomWait::Orphans)?;
-        let orphan_bytes = cx.file.tip().offset - shared.offset;
-        if orphan_bytes > 0 && local_file::has_space_to_replicate(orphan_bytes, cx) {
-            local_file::cut_file_back(shared, "the history of a later generation", cx);
-            return Ok(());
-        }
-        if orphan_bytes > 0 || !has_spare_blank(&*cx.setup.disk) {
-            return Err(RoomWait::Orphans);
-        }
-        slog::warn!(cx.log, "rebase: the outdated file is in the way, and the other nodes have all of it: this node \
-            removes it, and restarts"; "generation" => ours.0, "bytes" => shared.offset);
-        for task in [
-            DiskTask::Rename { from: SPARE_BLANK.into(), to: EMPTIED.into() },
-            DiskTask::NoteSynced { generation: Generation(1), offset: 0 },
-            DiskTask::Flip { target: EMPTIED.into() },
-        ] {
-            cx.queue_task(DiskTaskPurpose::Housekeeping, task);
-        }
-        cx.exit_and_restart("it gives up its outdated file, to have space for the current one");
-        Ok(())
+/// Takes the next step: saves the orphans, or replaces the file. `needed`: the space for the base.
+fn give_up_outdated_file(
+    needed: u64,
+    old_files: &mut OldFiles,
+    cx: &mut Context,
+) -> Result<(), RoomWait> {
+    if !do_others_hold_all(cx) && !mutant!(FileGivenUpEarly) {
+        return Err(RoomWait::NoMajority);
     }
+    // The older files must go as well, also if an operator has to move this one.
+    old_files.remove_files_for_space(needed, SpaceNeed::AnyPart, cx);
+    let ours = cx.file.generation();
+    let is_history_known =
+        cx.control.generation_record(ours).is_some() || cx.control.rescues().is_empty();
+    let shared =
+        last_shared_tip(cx).filter(|_| is_history_known && is_own_base_the_agreed_one(ours, cx));
+    let shared = shared.ok_or(RoomWait::Orphans)?;
+    let orphan_bytes = cx.file.tip().offset - shared.offset;
+    if orphan_bytes > 0 && local_file::has_space_to_replicate(orphan_bytes, cx) {
+        local_file::cut_file_back(shared, "the history of a later generation", cx);
+        return Ok(());
+    }
+    if orphan_bytes > 0 || !has_spare_blank(&*cx.setup.disk) {
+        return Err(RoomWait::Orphans);
+    }
+    slog::warn!(cx.log, "rebase: the outdated file is in the way, and the other nodes have all of it: this node \
+            removes it, and restarts"; "generation" => ours.0, "bytes" => shared.offset);
+    for task in [
+        DiskTask::Rename { from: SPARE_BLANK.into(), to: EMPTIED.into() },
+        DiskTask::NoteSynced { generation: Generation(1), offset: 0 },
+        DiskTask::Flip { target: EMPTIED.into() },
+    ] {
+        cx.queue_task(DiskTaskPurpose::Housekeeping, task);
+    }
+    cx.exit_and_restart("it gives up its outdated file, to have space for the current one");
+    Ok(())
 }
