@@ -7,7 +7,9 @@
 
 #![warn(missing_docs)]
 
-// First, because the other modules use its macro.
+// First, because the other modules use their macros.
+#[macro_use]
+mod invariants;
 #[macro_use]
 pub mod mutants;
 

@@ -18,3 +18,41 @@ pub mod transfer;
 pub(crate) mod unanswered;
 pub(crate) mod window;
 pub mod wire;
+
+use std::collections::BTreeMap;
+
+use self::follower::FollowerProgress;
+use self::quorum::{QuorumAckTracker, majority};
+use crate::types::{NodeId, Seq, Tip};
+
+/// How far the file of a master has come in its epoch.
+pub(crate) struct MasterPositions {
+    pub master: NodeId,
+    pub epoch_start: Seq,
+    pub tip: Tip,
+    pub durable: Seq,
+    pub committed: Seq,
+}
+
+pub(crate) fn check_invariants(
+    acks: &QuorumAckTracker,
+    followers: &BTreeMap<NodeId, FollowerProgress>,
+    positions: &MasterPositions,
+) {
+    let MasterPositions { master, epoch_start, tip, durable, committed } = *positions;
+    invariant!(!followers.contains_key(&master), "the master is no slave");
+    followers.values().for_each(|follower| follower.check_invariants(tip, committed));
+    for (voter, acked) in acks.acknowledged_seqs() {
+        let most = if voter == master { durable } else { tip.seq };
+        invariant!(
+            acked <= Some(most),
+            "node {voter} counts only with what it can have durably: {acked:?} of {most}"
+        );
+    }
+    let holders = acks.acknowledged_seqs().filter(|(_, acked)| *acked >= Some(committed));
+    let voter_count = acks.acknowledged_seqs().count();
+    invariant!(
+        committed < epoch_start || holders.count() >= majority(voter_count),
+        "a majority has acknowledged what this epoch has committed: {committed}"
+    );
+}

@@ -4,6 +4,8 @@
 //! `decide_next_actions` is called after every event and returns commands to propose and requests to send. A command
 //! that is proposed twice, or on an old state, is refused by the state itself.
 
+mod invariants;
+
 use std::collections::BTreeMap;
 
 use packmaster_proto::control::command::Kind;

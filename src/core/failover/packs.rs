@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use super::controller::{Controller, ControllerAction, ControllerView, member_name};
 use crate::control::{
-    AUTOMATIC, LastPackEnd, Pack, PackObstacle, PendingElection, Requester, Settings,
+    AUTOMATIC, LastPackEnd, Pack, PackObstacle, PendingElection, Requester, Settings, State,
 };
 use crate::delays::{BUILDER_PATIENCE_MS, PACK_TURN_AGAIN_MS, RetryTimer};
 use crate::policy::disk_space;
@@ -63,6 +63,24 @@ struct NodeBuildProgress {
     /// The last progress of the node, and when it was made.
     phase_and_done_bytes: (String, u64),
     last_progress_time: Now,
+}
+
+impl PackScheduler {
+    pub(super) fn check_invariants(&self, state: &State) {
+        let schedule = &self.active_pack;
+        // A schedule of an earlier pack is dropped before it is used.
+        let Some(pack) = state.pack().filter(|pack| schedule.pack_id == Some(pack.id)) else {
+            return;
+        };
+        invariant!(
+            pack.mark_result.is_some() || schedule.build_progress_by_node.is_empty(),
+            "no node gets its turn before the seal"
+        );
+        invariant!(
+            pack.base_hash.is_some() || schedule.majority_ready_since.is_none(),
+            "no majority is ready without an agreed base"
+        );
+    }
 }
 
 impl ActivePackSchedule {

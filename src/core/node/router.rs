@@ -299,6 +299,19 @@ impl Core {
         crate::admin::status::report(&view)
     }
 
+    /// Panics if the state breaks a rule that the code relies on. The simulator calls this after every step.
+    #[doc(hidden)]
+    pub fn check_invariants(&self) {
+        if self.cx.has_exited() {
+            return;
+        }
+        self.controller_runner.check_invariants(&self.cx);
+        if let Some(replicator) = self.role.as_master().and_then(Master::replicator) {
+            replicator.check_invariants(&self.cx);
+        }
+        self.generations.check_invariants(self.role.mastership_info(), &self.cx);
+    }
+
     /// The setting `durability`, as this node has applied it.
     pub fn durability(&self) -> Durability {
         self.cx.settings.durability

@@ -136,6 +136,32 @@ impl FollowerProgress {
         }
     }
 
+    /// `tip` and `committed` are those of the master's file.
+    pub(super) fn check_invariants(&self, tip: Tip, committed: Seq) {
+        let (sent, acked) = (self.sent_tip, self.acked_durable_tip);
+        invariant!(
+            sent.seq <= tip.seq && acked.seq <= tip.seq,
+            "a slave is known to have only what the master has: {sent} and {acked} of {tip}"
+        );
+        invariant!(self.announced_commit_seq <= committed, "only what is committed is announced");
+        let bytes: u64 = self.in_flight.iter().map(|append| append.byte_count).sum();
+        invariant!(self.in_flight_bytes == bytes, "the bytes in flight are those of the appends");
+        let numbers = self.in_flight.iter().map(|append| append.number);
+        invariant!(
+            numbers.chain([self.number]).is_sorted(),
+            "appends are numbered in the order in which they were sent"
+        );
+        invariant!(
+            self.is_streaming() || (self.in_flight.is_empty() && !self.is_sending_pieces()),
+            "nothing counts as in flight while the master probes"
+        );
+        let limits = self.window.settings();
+        invariant!(
+            (limits.window_min..=limits.window_max).contains(&self.window.size_bytes()),
+            "the window keeps its limits"
+        );
+    }
+
     pub fn durable_tip(&self) -> Tip {
         self.acked_durable_tip
     }

@@ -97,6 +97,11 @@ impl QuorumAckTracker {
         }
     }
 
+    /// What each voter has acknowledged.
+    pub(super) fn acknowledged_seqs(&self) -> impl Iterator<Item = (NodeId, Option<Seq>)> {
+        self.acked.iter().map(|(voter, seq)| (*voter, *seq))
+    }
+
     /// Records that `voter` has everything up to `seq` durably, with the master's chain, in this epoch. Returns false
     /// if the node is not a voter, or has already acknowledged that much.
     pub fn record_ack(&mut self, voter: NodeId, seq: Seq) -> bool {

@@ -219,6 +219,29 @@ impl BlockFetchScheduler {
         }
     }
 
+    pub fn check_invariants(&self) {
+        let count = |is_counted: fn(&BlockState) -> bool| {
+            self.blocks.iter().filter(|block| is_counted(block)).count()
+        };
+        invariant!(
+            self.stored_block_count == count(|block| *block == BlockState::Have),
+            "the stored blocks are counted"
+        );
+        let under_way =
+            count(|block| matches!(block, BlockState::Requested { .. } | BlockState::Writing));
+        invariant!(
+            self.under_way.len() == under_way,
+            "a block is under way while it is requested or written"
+        );
+        let is_forgotten = |block: usize| {
+            self.blocks[block] == BlockState::Missing && !self.blocks_to_retry.contains(&block)
+        };
+        invariant!(
+            !(0..self.next_new_block).any(is_forgotten),
+            "a missing block will be requested"
+        );
+    }
+
     pub fn is_complete(&self) -> bool {
         self.stored_block_count == self.blocks.len()
     }

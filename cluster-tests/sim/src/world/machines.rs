@@ -77,6 +77,7 @@ impl CoreRoundTimer {
     ) {
         let Process { recorder, core, .. } = process;
         recorder.step(core, now, input, poll, out);
+        core.check_invariants();
         if !self.timed {
             return;
         }

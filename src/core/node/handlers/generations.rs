@@ -85,6 +85,37 @@ impl GenerationHandler {
         Ok(GenerationHandler { shared, ..GenerationHandler::default() })
     }
 
+    pub fn check_invariants(&self, master: Option<MastershipInfo>, cx: &Context) {
+        self.pack.check_invariants(cx);
+        self.rebase.check_invariants(cx);
+        local_file::check_next_file_invariants(cx);
+        invariant!(
+            !self.floor.is_fetching() || master.is_some_and(|master| !master.is_open),
+            "only an elected master that does not serve yet fetches a floor"
+        );
+        invariant!(
+            !(self.floor.is_fetching() && self.rebase.is_fetching_tail()),
+            "at most one fetch appends to the file"
+        );
+        invariant!(
+            !self.pack.is_getting_restore_base() || self.rebase.is_idle(),
+            "no rebase runs beside the fetch of a restore"
+        );
+        invariant!(
+            !master.is_some_and(|master| master.is_open) || self.rebase.is_at_rest(),
+            "a master that serves gets no base for a rebase"
+        );
+        let fetch_job = self.base_fetch().and_then(BaseFetch::running_job);
+        let jobs =
+            [self.rebase.build_job(), self.space.mark_job(), fetch_job].into_iter().flatten();
+        for job in jobs.chain(self.pack.running_jobs()) {
+            invariant!(cx.jobs.is_running(job), "a job that a stage waits for is running: {job}");
+        }
+        if let Some(fetch) = self.base_fetch() {
+            fetch.check_invariants();
+        }
+    }
+
     // ---- polls ----
 
     /// Continues the fetches, and begins a rebase if this node's file is not the current one.

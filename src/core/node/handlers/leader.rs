@@ -56,6 +56,10 @@ impl ControllerRunner {
         }
     }
 
+    pub(in crate::node) fn check_invariants(&self, cx: &Context) {
+        self.controller.check_invariants(&cx.control, cx.now);
+    }
+
     pub(in crate::node) fn on_state_changed(&mut self) {
         self.controller.on_state_changed();
     }

@@ -70,6 +70,10 @@ impl Jobs {
         self.last_job_id
     }
 
+    pub fn is_running(&self, job: u64) -> bool {
+        self.running_purposes.contains_key(&job)
+    }
+
     /// Forgets a job that has ended, and returns why it was started; None if it was cancelled.
     pub fn end_job(&mut self, job: u64) -> Option<JobPurpose> {
         self.running_purposes.remove(&job)

@@ -200,6 +200,17 @@ impl BaseFetch {
         format!("rebasing: {activity}{progress}")
     }
 
+    pub fn check_invariants(&self) {
+        let BaseFetchStage::Downloading(download) = &self.stage else { return };
+        let blocks = &download.block_list.block_hashes;
+        invariant!(download.written_bytes <= blocks.base_len(), "no block is written twice");
+        invariant!(
+            self.record.block_root.is_none() || !blocks.is_empty(),
+            "a base with an agreed root is fetched by a list"
+        );
+        download.scheduler.check_invariants();
+    }
+
     /// The base is not needed any more. An unfinished one stays: a later fetch continues with it, or removes it.
     pub fn cancel(&self, cx: &mut Context) {
         match &self.stage {

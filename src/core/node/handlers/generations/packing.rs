@@ -135,6 +135,41 @@ impl PackRun {
         self.phase_started_at = now;
     }
 
+    pub fn check_invariants(&self, cx: &Context) {
+        let pack = cx.control.pack().filter(|pack| self.id() == Some(pack.id));
+        invariant!(
+            self.id().is_none() || pack.is_some(),
+            "a node's part in a pack ends with that pack"
+        );
+        let seal = pack.and_then(|pack| pack.mark_result.as_ref());
+        let is_marked =
+            matches!(self.mark_state, MarkState::Done { .. }) && cx.control.restoring().is_none();
+        invariant!(
+            is_marked == cx.file.dead_oids().is_some(),
+            "dead objects are refused from the end of the mark to the end of the pack"
+        );
+        if let MarkState::Done { pack_seq, cut_seq, .. } = self.mark_state {
+            invariant!(
+                pack_seq <= cut_seq && cut_seq <= cx.file.committed(),
+                "the cut {cut_seq} is committed, and not before P, {pack_seq}"
+            );
+        }
+        if self.is_writing_new_file() {
+            invariant!(self.may_build, "a node builds only in its turn");
+            invariant!(
+                seal.is_some_and(|seal| seal.cut_seq <= settled_seq(cx)),
+                "a node builds only from a cut that is sealed, committed and durable"
+            );
+        }
+        if let BuildState::Following { .. } = self.build_state {
+            let next = cx.file.next_file().map(|next| next.shelf.base_hash());
+            invariant!(
+                next.is_some() && next == self.own_base.map(|base| base.base_hash),
+                "the file that follows has this node's base"
+            );
+        }
+    }
+
     // ---- beginning and end ----
 
     /// The seal of the pack in progress, once, if it shows how much of the current file is garbage.

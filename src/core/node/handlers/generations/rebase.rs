@@ -143,6 +143,31 @@ impl Rebase {
         })
     }
 
+    /// Whether the rebase neither fetches nor builds.
+    pub fn is_at_rest(&self) -> bool {
+        matches!(
+            self.stage,
+            RebaseStage::Idle | RebaseStage::Failed(_) | RebaseStage::Damaged { .. }
+        )
+    }
+
+    pub fn check_invariants(&self, cx: &Context) {
+        invariant!(
+            self.is_at_rest() || cx.file.next_file().is_none(),
+            "a rebase gets no base while another one follows the file"
+        );
+        if let RebaseStage::Building { record, .. } = &self.stage {
+            invariant!(
+                record.number == cx.file.generation().next(),
+                "a rebase builds the generation after that of its file"
+            );
+            invariant!(
+                record.cut_seq <= cx.file.committed(),
+                "a rebase builds only from what is committed"
+            );
+        }
+    }
+
     pub fn on_generation_switched(&mut self) {
         self.room_wait = None;
     }

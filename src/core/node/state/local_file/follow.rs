@@ -155,6 +155,28 @@ pub fn rechain_into_next_file(bytes_max: u64, cx: &mut Context) {
     cx.queue_task(DiskTaskPurpose::AppendNext { generation, tip }, work);
 }
 
+pub fn check_next_file_invariants(cx: &Context) {
+    let Some(next) = &cx.file.next_file else { return };
+    let (own, current) = (next.shelf.tip(), cx.file.tip());
+    invariant!(
+        own.seq <= current.seq,
+        "a next file never has more transactions than the current file: {own} and {current}"
+    );
+    invariant!(
+        own.seq < current.seq || own.epoch == current.epoch,
+        "a complete next file ends in the epoch of the current file: {own} and {current}"
+    );
+    invariant!(
+        next.shelf.generation() == cx.file.generation().next(),
+        "a next file is of the generation after the current one"
+    );
+    invariant!(next.durable_tip.seq <= own.seq, "only what was appended to a next file is durable");
+    invariant!(
+        next.shelf.indexed() <= cx.file.committed,
+        "a next file shows only what is committed"
+    );
+}
+
 pub fn remove_next_file(cx: &mut Context) {
     if let Some(next) = cx.file.take_next_file() {
         super::remove_files(vec![next.shelf.name().to_string()], cx);

@@ -16,7 +16,7 @@ use crate::node::state::{Context, HandlerResult, local_file, members, refuse};
 use crate::replication::follower::{AppendAck, FollowerProgress};
 use crate::replication::points::find_newest_common_point;
 use crate::replication::quorum::QuorumAckTracker;
-use crate::replication::wire;
+use crate::replication::{self, MasterPositions, wire};
 use crate::shelf::{self, DraftHasher, TransactionKind, TxBuilder, TxMeta};
 use crate::types::{CommitId, Epoch, NodeId, Seq, Tip};
 
@@ -74,6 +74,21 @@ impl Replicator {
 
     pub fn followers(&self) -> &BTreeMap<NodeId, FollowerProgress> {
         &self.followers
+    }
+
+    pub fn check_invariants(&self, cx: &Context) {
+        let positions = MasterPositions {
+            master: cx.setup.id,
+            epoch_start: self.start_seq,
+            tip: cx.file.tip(),
+            durable: cx.file.durable().seq,
+            committed: cx.file.committed(),
+        };
+        invariant!(
+            positions.tip.epoch == self.epoch,
+            "only the master's epoch appends to its file"
+        );
+        replication::check_invariants(&self.acks, &self.followers, &positions);
     }
 
     /// Makes every other data member a slave. A new slave's stream begins at the end of this node's file.
