@@ -32,7 +32,7 @@ pub mod world;
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-pub use options::{Crowding, MissedChanges, Options, SlowJob, StallScenario, Trouble};
+pub use options::{BusyWork, Crowding, MissedChanges, Options, SlowJob, StallScenario, Trouble};
 use trace::Trace;
 use world::World;
 pub use world::scenario;

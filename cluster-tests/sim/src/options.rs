@@ -160,6 +160,8 @@ pub struct Options {
     pub has_real_sizes: bool,
     /// The run ends on crowded disks, with this hardship.
     pub crowding: Option<Crowding>,
+    /// The run ends with this work, beside clients that never pause.
+    pub busy: Option<BusyWork>,
     /// At the end, all nodes restart, and heartbeats of the old processes arrive late.
     pub late_beats: bool,
     /// The speeds of links, disks and processors. `None`: all are unlimited, so the size of data costs no time.
@@ -216,6 +218,23 @@ pub enum Crowding {
     Pause,
     /// The disks are nearly full, but not of garbage.
     NoGarbage,
+}
+
+/// What a cluster does beside clients that never pause (`world::busy`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BusyWork {
+    Pack,
+    /// With `pack.rate` alone, the nodes would not gain on the clients.
+    PackAtLowRate,
+    /// At low priority, the nodes would not gain on the clients.
+    PackOnBusyProcessors,
+    /// The disk of one slave is slower than the clients.
+    PackBesideSlowSlave,
+    Rebase,
+    Join,
+    /// The new master has just returned, and has missed much.
+    Promote,
+    Restore,
 }
 
 impl Default for Options {
@@ -279,6 +298,7 @@ impl Default for Options {
             fills_disks: false,
             has_real_sizes: false,
             crowding: None,
+            busy: None,
             late_beats: false,
             physics: None,
             disk_bytes: None,
@@ -532,6 +552,29 @@ impl Options {
             disk_bytes: Some(256 << 20),
             spares: usize::from(crowding == Crowding::Join),
             ..Options::with_filling_disks()
+        }
+    }
+
+    /// No faults. `variant` chooses the speed of the disks and, where the work allows it, the members.
+    pub fn with_busy_clients(work: BusyWork, variant: u64) -> Options {
+        use BusyWork::{Pack, PackAtLowRate, PackOnBusyProcessors, Restore};
+        let needs_no_slave = matches!(work, Pack | PackAtLowRate | PackOnBusyProcessors | Restore);
+        let disks_mb = if work == PackAtLowRate { [20, 60, 200] } else { [200, 100, 1000] };
+        let disk = mb(disks_mb[(variant % 3) as usize]);
+        Options {
+            busy: Some(work),
+            nodes: if needs_no_slave && variant % 4 == 1 { 1 } else { 3 },
+            witness: needs_no_slave && variant % 4 == 3,
+            spares: usize::from(work == BusyWork::Join),
+            physics: Some(ThroughputLimits { disk, large_permille: 0, ..ThroughputLimits::FAST }),
+            pulses: true,
+            asks_master: true,
+            judges_progress: true,
+            clients: 2,
+            faults: false,
+            faults_ms: 1000,
+            last_pack_permille: 0,
+            ..Options::default()
         }
     }
 

@@ -118,6 +118,11 @@ pub fn stored_us(bytes: u64) -> u64 {
     us(bytes, HASHED_BYTES_PER_S) + 3 * us(bytes, COPIED_BYTES_PER_S)
 }
 
+/// The time in which a job reads and writes `bytes`. It hashes them, writes half of them, and gets half of the disk.
+pub fn job_us(bytes: u64, disk_bytes_per_s: u64) -> u64 {
+    us(bytes, HASHED_BYTES_PER_S) + us(bytes, disk_bytes_per_s)
+}
+
 /// The time that a step spent on sending invalidations to clients, which must be short.
 pub fn told_us(work: StepCostCounters) -> u64 {
     us(work.told_oids, TOLD_PER_S)

@@ -7,6 +7,7 @@
 //! `inject` (faults), `siege` (low bandwidth), `machines` (speeds) and `end` (the last checks).
 
 mod away;
+mod busy;
 mod claims;
 mod clients;
 mod common_rot;
@@ -61,6 +62,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use packmaster_core::node::Input;
 use packmaster_core::node::io::SMALL_COMMIT_BYTES_MAX;
+use packmaster_core::pack::BLOCK_BYTES;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{ConfigSet, SetPause, Verify};
 use packmaster_proto::control::PeerMessage;
@@ -108,6 +110,7 @@ pub struct World {
     askers: AdminRequests,
     /// The requests of administrators that are not answered yet, by number.
     open_requests: BTreeMap<u64, requests::OpenRequest>,
+    busy: busy::BusyClients,
     claims: claims::ClaimChecker,
     memory: memory::CommitWatch,
     copies: copies::Copies,
@@ -268,6 +271,7 @@ impl World {
             conns_made: 0,
             askers: AdminRequests::default(),
             open_requests: BTreeMap::new(),
+            busy: Default::default(),
             claims: claims::ClaimChecker::new(seed),
             memory: Default::default(),
             copies: copies::Copies::default(),
@@ -304,9 +308,15 @@ impl World {
             fragile: false,
             priorities,
             keep_generations,
-            block_bytes: if options.has_real_sizes { 64 << 10 } else { 64 << (seed % 4) },
+            block_bytes: match options.busy {
+                Some(_) => BLOCK_BYTES / SCALE,
+                None if options.has_real_sizes => 64 << 10,
+                None => 64 << (seed % 4),
+            },
             record_cache_bytes: [0, 1 << 20, 1 << 10][(seed % 3) as usize],
-            short_pieces: seed.is_multiple_of(3) && !options.has_real_sizes,
+            short_pieces: seed.is_multiple_of(3)
+                && !options.has_real_sizes
+                && options.busy.is_none(),
             asked_commits: BTreeMap::new(),
             payload: (options.differing_files || seed % 5 == 4)
                 .then(|| (seed as usize / 5 % options.data_nodes(), first_files::first_file(seed))),
@@ -372,7 +382,8 @@ impl World {
             || self.options.missed_changes.is_some()
             || self.options.operator.is_some()
             || self.options.returns_to_single_node
-            || self.options.crowding.is_some();
+            || self.options.crowding.is_some()
+            || self.options.busy.is_some();
         if self.options.spares > 0 && !are_members_scripted {
             self.at(1_500_000, Event::Members);
         }
@@ -471,7 +482,8 @@ impl World {
             | Event::Pulse { node, life }
             | Event::EarlyDeath { node, life }
             | Event::Prefetch { node, life, .. }
-            | Event::JobStep { node, life, .. } => Some((*node, *life)),
+            | Event::JobStep { node, life, .. }
+            | Event::JobDone { node, life, .. } => Some((*node, *life)),
             _ => None,
         }
     }
@@ -498,6 +510,9 @@ impl World {
             Event::RaftLook { node, .. } => self.raft_look(node),
             Event::Pulse { node, life } => self.pulse(node, life),
             Event::JobStep { node, job, .. } => self.job_step(node, job),
+            Event::JobDone { node, job, result, .. } => {
+                self.put(node, Input::JobDone { job, result: *result })
+            }
             Event::Prefetch { node, conn, read, .. } => {
                 self.put(node, Input::Prefetched { conn, read: read.run(|| 8) });
             }

@@ -2,7 +2,7 @@
 
 use packmaster_sim::faults::weight;
 use packmaster_sim::rng::Rng;
-use packmaster_sim::{Crowding, MissedChanges, Options, SlowJob, StallScenario};
+use packmaster_sim::{BusyWork, Crowding, MissedChanges, Options, SlowJob, StallScenario};
 
 /// Half of the seeds get `Options::of_long_run`. The others get one of the kinds of `tests/simulation` that it lacks.
 pub fn options_of(seed: u64) -> Options {
@@ -17,6 +17,20 @@ pub fn options_of(seed: u64) -> Options {
     // Every cluster that grows from one node passes through these states.
     if rng.chance(250) {
         return if rng.chance(500) { Options::with_sole_voter() } else { Options::with_learners() };
+    }
+    if rng.chance(100) {
+        use BusyWork::*;
+        let works = [
+            Pack,
+            PackAtLowRate,
+            PackOnBusyProcessors,
+            PackBesideSlowSlave,
+            Rebase,
+            Join,
+            Promote,
+            Restore,
+        ];
+        return Options::with_busy_clients(works[rng.index(works.len())], rng.number());
     }
     let mut kinds = under_random_faults();
     kinds.extend(around_one_hardship(&mut rng));

@@ -4,13 +4,15 @@
 use packmaster_core::node::Input;
 use packmaster_core::pack::{Job, JobStepResult};
 use packmaster_core::storage::DiskError;
-use packmaster_core::storage::task::{DiskTask, DiskTaskResult};
+use packmaster_core::storage::task::{DiskTask, DiskTaskResult, generation_of};
 
 use super::crowded::STARVED_STEP_US;
 use super::{Event, World};
 
 /// A job that is throttled by its rate limit checks again after this time, since the limit may have changed.
 const WAIT_US_MAX: u64 = 100_000;
+/// `Setup::follow_bytes` times this is 1 MiB in production.
+const BACKGROUND_FOLLOW_STEPS: u64 = 16;
 
 impl World {
     pub(super) fn disk_next(&mut self, node: usize) {
@@ -24,6 +26,26 @@ impl World {
         process.batch = process.tasks.len();
         let after = self.rng.delay(20, 2000) * slow + self.write_waiting_us(node);
         self.at(after, Event::DiskRun { node, life });
+    }
+
+    /// Checks how much waits on the disk's thread for the file of a later generation. A step has hashed what it queues
+    /// there, so this bounds the steps too.
+    pub(super) fn check_background_is_bounded(&mut self, node: usize) {
+        let bytes_max = BACKGROUND_FOLLOW_STEPS * self.follow_bytes();
+        let process = self.process(node);
+        let current = process.core.generation();
+        let background_bytes = |(_, task): &(u64, DiskTask)| match task {
+            DiskTask::Append { file, bytes, .. } if generation_of(file.name()) > Some(current) => {
+                bytes.len() as u64
+            }
+            _ => 0,
+        };
+        let bytes: u64 = process.tasks.iter().map(background_bytes).sum();
+        assert!(
+            bytes <= bytes_max,
+            "violated BackgroundIsBounded: {bytes} bytes for the next file of n{} wait ahead of its commits; {bytes_max} are allowed",
+            node + 1
+        );
     }
 
     /// Limits the number of further changes on the disk, if the node must crash during its next operation.
@@ -172,18 +194,20 @@ impl World {
             self.hosts[node].medium.lock().reads_for_peer();
         }
         self.show_build_defect_to_sole_voter(node);
+        let moved_before = work.moved();
         let step = work.step(&*disk);
         if self.fuse_burnt(node) {
             return;
         }
         self.look(node);
+        let is_urgent = self.process(node).core.urgent_jobs().contains(&job);
+        let step_us = self.job_step_us(node, work.moved().saturating_sub(moved_before), is_urgent);
         let result = match step {
             Ok(JobStepResult::More { permille }) => {
                 let moved = work.moved();
                 self.put(node, Input::JobProgress { job, permille, moved });
                 self.process(node).jobs.insert(job, (work, pace));
-                let after = self.rng.delay(200, 60_000);
-                let is_urgent = self.process(node).core.urgent_jobs().contains(&job);
+                let after = step_us.unwrap_or_else(|| self.rng.delay(200, 60_000));
                 let is_starved = self.crowded.do_jobs_starve && !is_urgent;
                 let after = if is_starved { STARVED_STEP_US } else { after };
                 self.at(after, Event::JobStep { node, life, job });
@@ -197,7 +221,12 @@ impl World {
                 Err(error)
             }
         };
-        self.put(node, Input::JobDone { job, result });
+        match step_us {
+            Some(after) => {
+                self.at(after, Event::JobDone { node, life, job, result: Box::new(result) })
+            }
+            None => self.put(node, Input::JobDone { job, result }),
+        }
     }
 
     pub(super) fn raft_done(&mut self, node: usize, number: u64, failed: Option<String>) {

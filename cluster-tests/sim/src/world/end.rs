@@ -33,6 +33,7 @@ impl World {
         self.last_slow_job();
         self.last_filling();
         self.last_crowding();
+        self.last_busy_work();
         self.last_hindrance();
         self.last_large();
         self.last_pack();

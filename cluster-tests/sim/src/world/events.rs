@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use packmaster_core::node::Action;
+use packmaster_core::pack::{JobError, JobOutcome};
 use packmaster_core::shelf::UncachedReadRequest;
 use packmaster_core::storage::DiskError;
 use packmaster_core::storage::task::DiskTaskResult;
@@ -55,6 +56,13 @@ pub(super) enum Event {
     Pulse {
         node: usize,
         life: u64,
+    },
+    /// The last step of a job has taken its time.
+    JobDone {
+        node: usize,
+        life: u64,
+        job: u64,
+        result: Box<Result<JobOutcome, JobError>>,
     },
     JobStep {
         node: usize,

@@ -10,6 +10,7 @@ use packmaster_core::types::Now;
 use packmaster_proto::control::Lane;
 
 use super::World;
+use super::busy::STARVED_SHARE;
 use super::host::Process;
 use crate::client::{Client, HEAP_BYTES};
 use crate::physics::{LARGE_BYTES, LARGEST_BYTES, TOLD_PER_S, us};
@@ -20,6 +21,7 @@ use crate::{Options, physics};
 const FELT_US: u64 = 200;
 /// Interval of the nodes' heartbeats, in microseconds.
 const BEAT_US: u64 = 50_000;
+const JOB_STEP_US_MIN: u64 = 200;
 /// Number of bytes that a node reads from a client at once: half a megabyte in production.
 const READ_BYTES: usize = 2048;
 /// Messages longer than this count as still in flight when their connection is lost.
@@ -206,6 +208,9 @@ impl World {
 
     /// Sometimes makes the client's next commit a large one.
     pub(super) fn perhaps_large(&mut self, client: usize) {
+        if let Some((_, bytes)) = self.busy.bulk_writer.filter(|(writer, _)| *writer == client) {
+            self.clients[client].large_commit = bytes;
+        }
         let Some(physics) = self.options.physics.filter(|_| !self.mending) else { return };
         if !self.rng.chance(physics.large_permille) {
             return;
@@ -228,11 +233,26 @@ impl World {
         let Some(physics) = self.options.physics else { return 0 };
         let tasks = &self.process(node).tasks;
         let bytes: u64 = tasks.iter().map(|(_, task)| physics::disk_bytes(task)).sum();
-        let takes_us = us(bytes, physics.disk);
+        // A job takes half of the disk.
+        let is_shared = self.options.busy.is_some() && !self.process(node).jobs.is_empty();
+        let takes_us =
+            us(bytes, self.disk_rate(node, physics.disk)) * if is_shared { 2 } else { 1 };
         if takes_us > BEAT_US {
             self.count("disk writes for longer than a beat");
         }
         takes_us
+    }
+
+    fn disk_rate(&self, node: usize, usual: u64) -> u64 {
+        self.busy.slow_disk.filter(|(slow, _)| *slow == node).map_or(usual, |(_, rate)| rate)
+    }
+
+    /// How long a step of a job takes that reads and writes so many bytes. None if that time is random in this world.
+    pub(super) fn job_step_us(&self, node: usize, bytes: u64, is_urgent: bool) -> Option<u64> {
+        let physics = self.options.physics.filter(|_| self.options.busy.is_some())?;
+        let is_starved = self.busy.are_processors_busy && !is_urgent;
+        let step_us = JOB_STEP_US_MIN + physics::job_us(bytes, self.disk_rate(node, physics.disk));
+        Some(step_us * if is_starved { STARVED_SHARE } else { 1 })
     }
 
     // ---- expected durations ----
@@ -247,7 +267,7 @@ impl World {
 
     /// The time that a commit's bytes take: from the client to its node, from there to the master, from there to the
     /// slaves, and to the disks. Every node on the way also has to process them.
-    fn commit_us(&self, bytes: u64) -> u64 {
+    pub(super) fn commit_us(&self, bytes: u64) -> u64 {
         let physics = self.options.physics.expect("the machines have a speed");
         us(bytes, physics.client)
             + 2 * us(bytes, physics.line)
@@ -256,7 +276,8 @@ impl World {
     }
 
     pub(super) fn last_large(&mut self) {
-        if self.options.physics.is_none() || self.scenario.is_some() {
+        if self.options.physics.is_none() || self.scenario.is_some() || self.options.busy.is_some()
+        {
             return;
         }
         // The bound is for free lines, and the commits of clients that have left may still be on them.

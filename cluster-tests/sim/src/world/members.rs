@@ -10,7 +10,7 @@ use packmaster_core::node::Input;
 use packmaster_core::types::NodeId;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{
-    AddMember, AdminReply, Pack, PackVerb, RemoveMember, ReplaceDisk, SetMember, SetPause, Status,
+    AddMember, AdminReply, RemoveMember, ReplaceDisk, SetMember, SetPause, Status,
 };
 use packmaster_proto::control::{Member, MemberChange};
 use serde_json::Value;
@@ -145,8 +145,6 @@ impl World {
                     // A paused cluster is not healthy, and the request that was to end a pause may have been lost or
                     // refused.
                     world.ask(by, Verb::SetPause(SetPause::default()));
-                    // Membership changes wait for a pack, which may never finish in small steps under a steady load.
-                    world.ask(by, Verb::Pack(Pack { verb: PackVerb::Cancel.into() }));
                 }
                 world.status_asked = Some(world.ask(by, Verb::Status(Status {})));
             }

@@ -7,7 +7,7 @@ use packmaster_core::control::COMMAND_LEVEL;
 use packmaster_core::datadir::{identity, rescue};
 use packmaster_core::delays::CREATE_CLUSTER_AFTER_MS;
 use packmaster_core::durus::{INVALIDATIONS_AT_ONCE, LARGE_COMMIT_BYTES, Limits};
-use packmaster_core::node::{Setup, Timing, start};
+use packmaster_core::node::{FOLLOW_BYTES, Setup, Timing, start};
 use packmaster_core::pack::JobRateLimits;
 use packmaster_core::recorder::{Outcome, Recorder, Recording, RecordingHeader, recorded};
 use packmaster_core::replication::transfer::TransferSettings;
@@ -120,16 +120,7 @@ impl World {
             fetch_bytes: if self.short_pieces { 400 } else { 1 << 20 },
             // This limit is in proportion to the speeds of the network links.
             sent_again_bytes_max: self.sent_again_bytes_max(),
-            // These runs demand that a pack finishes under load. With steps of `block_bytes` it would never catch up.
-            follow_bytes: if self.options.cuts
-                || self.options.common_rot
-                || self.options.fills_disks
-                || self.options.returns_to_single_node
-            {
-                4 << 10
-            } else {
-                self.block_bytes
-            },
+            follow_bytes: self.follow_bytes(),
             index_bytes_min: if self.options.indexes { 2 << 10 } else { u64::MAX },
             index_every_ms: 300,
             record_cache_bytes: self.record_cache_bytes,
@@ -151,6 +142,10 @@ impl World {
             ..Default::default()
         };
         self.options.operator.map(service).unwrap_or_default()
+    }
+
+    pub(super) fn follow_bytes(&self) -> u64 {
+        if self.options.busy.is_some() { FOLLOW_BYTES / SCALE } else { self.block_bytes }
     }
 
     pub(super) fn large_commit_bytes(&self) -> u64 {

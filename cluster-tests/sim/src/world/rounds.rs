@@ -228,6 +228,7 @@ impl World {
             Action::Disk { task, work } => {
                 self.trace.line(format_args!("n{} disk {task}: {}", node + 1, describe(&work)));
                 self.process(node).tasks.push((task, work));
+                self.check_background_is_bounded(node);
                 self.disk_next(node);
             }
             Action::RaftPersist { number, record } => {
@@ -241,7 +242,8 @@ impl World {
             }
             Action::Job { job, work } => {
                 self.process(node).jobs.insert(job, (work, JobRateLimiter::default()));
-                let after = self.rng.delay(100, 20_000);
+                let after =
+                    self.job_step_us(node, 0, true).unwrap_or_else(|| self.rng.delay(100, 20_000));
                 self.at(after, Event::JobStep { node, life, job });
             }
             Action::CancelJob { job } => {

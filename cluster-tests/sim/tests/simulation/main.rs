@@ -35,6 +35,7 @@
 
 mod away;
 mod branches;
+mod busy;
 mod common_rot;
 mod computed;
 mod crowded;

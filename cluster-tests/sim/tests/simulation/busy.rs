@@ -1,0 +1,53 @@
+//! Work beside clients that never pause.
+
+use packmaster_sim::{BusyWork, Options};
+
+use crate::seeds::{Length, short_and_long};
+
+short_and_long!(
+    a_pack_ends,
+    a_pack_with_a_low_rate_ends,
+    a_pack_on_busy_processors_ends,
+    a_pack_does_not_wait_for_a_slave_that_cannot_gain,
+    a_rebase_ends,
+    a_join_ends,
+    a_promote_ends,
+    a_restore_ends,
+);
+
+fn run(length: Length, work: BusyWork) {
+    let total = length.run(1, 12, |seed| Options::with_busy_clients(work, seed));
+    length.demand(&total, &["work beside clients that never pause"]);
+}
+
+fn a_pack_ends(length: Length) {
+    run(length, BusyWork::Pack);
+}
+
+fn a_pack_with_a_low_rate_ends(length: Length) {
+    run(length, BusyWork::PackAtLowRate);
+}
+
+fn a_pack_on_busy_processors_ends(length: Length) {
+    run(length, BusyWork::PackOnBusyProcessors);
+}
+
+fn a_pack_does_not_wait_for_a_slave_that_cannot_gain(length: Length) {
+    run(length, BusyWork::PackBesideSlowSlave);
+}
+
+fn a_rebase_ends(length: Length) {
+    run(length, BusyWork::Rebase);
+}
+
+fn a_join_ends(length: Length) {
+    run(length, BusyWork::Join);
+}
+
+fn a_promote_ends(length: Length) {
+    run(length, BusyWork::Promote);
+}
+
+fn a_restore_ends(length: Length) {
+    run(length, BusyWork::Restore);
+}
