@@ -249,9 +249,10 @@ pub const BUILDER_PATIENCE_MS: u64 = 3_600_000;
 pub const HOLD_COMMITS_MS: u64 = 300;
 /// After `HOLD_COMMITS_MS` has run out, the master tries again after this long.
 pub const HOLD_COMMITS_AGAIN_MS: u64 = 2000;
-/// Transactions are copied into the next generation's file in steps that are this far apart: 64 KiB take about 0.6 ms
-/// of the core's thread.
-pub const RECHAIN_STEP_EVERY_US: u64 = 2000;
+/// A job that chases the clients gets normal priority if it has not gained on them for this long.
+pub(crate) const CHASE_LOSES_AFTER_MS: u64 = 1000;
+/// A node keeps up with the clients while a pass of re-chaining takes no longer than this and a few syncs.
+pub(crate) const SHORT_PASS_MS: u64 = 100;
 /// While a node waits for the others to build, it writes and syncs its next file this often, and not with every commit.
 pub const RECHAIN_SYNC_EVERY_US: u64 = 20_000;
 /// How often the directory is searched for files of older generations.

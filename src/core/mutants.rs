@@ -470,6 +470,15 @@ mutants! {
     // A proxy and a rollback.
     FormerVotersFollowed: "a proxy follows no node with older voters than it has served", "packmaster 0.6.0";
     KnownVotersForgotten: "a proxy's next process knows which voters it has served", "packmaster 0.6.0";
+    // A pack beside clients that never pause.
+    MarkedBeforeWatch: "the master notes what every transaction after the mark's P touches", "design";
+    RelinkedWalkedOnce: "the references of relinked garbage count only until it is stored again", "design";
+    PassUnsynced: "a job returns the next file only when it is durable", "design";
+    CoreRechainsAll: "the core re-chains only a short rest, and a job all else", "packmaster 0.7.0";
+    ReadyReportsEarly: "a ready node reports to an election only when its next file is complete", "design";
+    ChaseKeepsToRate: "a job that chases the clients may also move what they add", "packmaster 0.7.0";
+    LosingJobStarves: "a job that does not gain on the clients gets normal priority", "design";
+    OutrunNodeAwaited: "a pack does not wait for a node that cannot gain on the clients", "packmaster 0.7.0";
 }
 
 #[cfg(debug_assertions)]

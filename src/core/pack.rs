@@ -23,6 +23,7 @@
 //! | walk and write | kept records | | the order depends on the references |
 //! | read back | the new base | all of it, and each block | compares it with its source, and with other nodes |
 //! | open | the new base | | finds its objects |
+//! | re-chain | the transactions after F | each of them, twice | verifies the old chain, and computes the new one |
 //!
 //! A walk looks each reference up once, and each kept object once more. The scan hashes the base too, if no checksums
 //! vouch for it.
@@ -36,6 +37,7 @@ mod mark;
 mod output;
 mod pace;
 mod read_back;
+mod rechain;
 mod skip_damage;
 mod verify_blocks;
 mod walk;
@@ -46,7 +48,9 @@ pub use blocks::{BLOCK_BYTES, BaseBlockHashes};
 pub use build::{BuildBaseJob, RestoreBuildParams};
 use bytes::Bytes;
 pub use mark::{MarkJob, MarkResult};
+pub(crate) use pace::Chase;
 pub use pace::JobRateLimiter;
+pub(crate) use rechain::{RECHAIN_IO_FACTOR, RechainPass};
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 pub use verify_blocks::{BlockVerdict, BlockVerifier, HashCheckPlan};
@@ -73,7 +77,7 @@ type RunBoth = fn(&mut (dyn FnMut() + Send), &mut dyn FnMut());
 pub enum Job {
     /// Finds the kept and the dead objects.
     Mark(MarkJob),
-    /// Writes a new base.
+    /// Writes a new base, or appends to it what was committed meanwhile.
     Build(BuildBaseJob),
     /// Opens and verifies the shelf file with this name.
     Open(String),
@@ -127,7 +131,7 @@ pub enum JobOutcome {
     Marked(MarkResult),
     /// The result of [`Job::Build`].
     Built(FinishedBase),
-    /// The result of [`Job::Open`].
+    /// The result of [`Job::Open`], and of a [`Job::Build`] that has appended to a base.
     Opened(Box<OpenedShelf>),
     /// The result of [`Job::List`].
     Listed(BaseBlockHashes),
@@ -321,6 +325,17 @@ impl Job {
             Job::Judge(judge) => judge.bytes_read(),
             Job::Index(indexing) => indexing.moved(),
             _ => 0,
+        }
+    }
+
+    /// The part of `moved` that counts against the rate. A job that chases the clients may also move what they add.
+    #[doc(hidden)]
+    pub fn paced_bytes(&self) -> u64 {
+        match self {
+            _ if mutant!(ChaseKeepsToRate) => self.moved(),
+            Job::Mark(mark) => mark.paced_bytes(),
+            Job::Build(build) => build.paced_bytes(),
+            _ => self.moved(),
         }
     }
 

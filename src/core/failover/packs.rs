@@ -110,6 +110,38 @@ impl ActivePackSchedule {
         }
     }
 
+    fn watch_progress(
+        &mut self,
+        view: &ControllerView<'_>,
+        pack: &Pack,
+        node: NodeId,
+    ) -> &mut NodeBuildProgress {
+        self.build_progress_by_node.entry(node).or_insert_with(|| NodeBuildProgress {
+            order_resend_timer: RetryTimer::default(),
+            phase_and_done_bytes: build_phase_and_bytes(view, pack, node),
+            last_progress_time: view.now,
+        })
+    }
+
+    /// Whether the election would have to wait, with commits stopped, for nodes that were ready and have fallen behind.
+    fn are_needed_nodes_behind(
+        &mut self,
+        view: &ControllerView<'_>,
+        pack: &Pack,
+        target: NodeId,
+    ) -> bool {
+        let mut ready = view.state.voters();
+        let needed = majority(ready.len());
+        ready.retain(|id| pack.ready.contains(id));
+        ready.retain(|id| {
+            self.watch_progress(view, pack, *id);
+            !(is_rechaining(view, pack, *id)
+                && view.is_alive(*id)
+                && self.makes_progress(view, *id))
+        });
+        ready.len() < needed || !ready.contains(&target)
+    }
+
     /// Whether the node has made progress within `straggler_ms`. Also true if it has not had its turn yet.
     fn makes_progress(&self, view: &ControllerView<'_>, node: NodeId) -> bool {
         let turn = self.build_progress_by_node.get(&node);
@@ -277,6 +309,9 @@ impl Controller {
         if view.state.paused() {
             return true;
         }
+        if running.are_needed_nodes_behind(view, pack, transfer_target.unwrap_or(master)) {
+            return false;
+        }
         if let Some(target) = transfer_target {
             let is_drained = reported_progress(view, pack, master).is_some()
                 && view.heartbeat(master).is_some_and(|beat| beat.drained_for == target.0);
@@ -335,8 +370,8 @@ impl Controller {
         }
     }
 
-    /// Tells the node to build. Returns false if it has made no progress for too long: then it may continue, but others
-    /// do not wait for it.
+    /// Tells the node to build. Returns whether the next node must wait for it. That ends when it only re-chains, since
+    /// each wait lengthens what all later nodes must re-chain, and when it has made no progress for too long.
     fn order_node_to_build(
         &mut self,
         view: &ControllerView<'_>,
@@ -344,16 +379,12 @@ impl Controller {
         node: NodeId,
         out: &mut Vec<ControllerAction>,
     ) -> bool {
-        let turns = &mut self.pack_scheduler.active_pack.build_progress_by_node;
-        let turn = turns.entry(node).or_insert_with(|| NodeBuildProgress {
-            order_resend_timer: RetryTimer::default(),
-            phase_and_done_bytes: build_phase_and_bytes(view, pack, node),
-            last_progress_time: view.now,
-        });
+        let turn = self.pack_scheduler.active_pack.watch_progress(view, pack, node);
         if turn.order_resend_timer.take_if_due(PACK_TURN_AGAIN_MS, view.now) {
             out.push(pack_turn(pack, node, None));
         }
         self.pack_scheduler.active_pack.makes_progress(view, node)
+            && !is_rechaining(view, pack, node)
     }
 
     // ---- the next pack ----
@@ -593,6 +624,10 @@ fn why_build_failed<'a>(view: &'a ControllerView<'_>, pack: &Pack, id: NodeId) -
 fn has_wrong_base(view: &ControllerView<'_>, pack: &Pack, id: NodeId) -> bool {
     let has_noticed = reported_progress(view, pack, id).is_some_and(|report| report.is_base_wrong);
     pack.is_outvoted(id) || (has_noticed && !mutant!(WrongBuilderStays))
+}
+
+fn is_rechaining(view: &ControllerView<'_>, pack: &Pack, id: NodeId) -> bool {
+    reported_progress(view, pack, id).is_some_and(|report| report.phase == "rechain")
 }
 
 fn build_phase_and_bytes(view: &ControllerView<'_>, pack: &Pack, id: NodeId) -> (String, u64) {

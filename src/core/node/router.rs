@@ -56,7 +56,7 @@ const POLL_PASSES_MAX: usize = 8;
 
 /// The polls of one pass: first those for the replicated state, then data, then clients, and last the messages to other
 /// nodes.
-const HANDLER_POLLS: [fn(&mut Core); 28] = [
+const HANDLER_POLLS: [fn(&mut Core); 29] = [
     |core| local_file::emit_durable_event_if_due(&mut core.cx),
     Core::poll_raft,
     |core| voter::end_rollback_check_if_proved(&mut core.cx),
@@ -72,6 +72,7 @@ const HANDLER_POLLS: [fn(&mut Core); 28] = [
         }
     },
     |core| core.generations.poll_pack(core.role.mastership_info(), &mut core.cx),
+    |core| local_file::poll_rechain(&mut core.cx),
     |core| {
         let space = core.role.as_open_master().map(OpenMaster::commit_space);
         let waiting = space.map(|space| space.commits_waiting_for_space(&core.cx));

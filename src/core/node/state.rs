@@ -39,14 +39,14 @@ pub mod way_back;
 
 pub use consensus::Consensus;
 pub use context::{BadMessage, Context, HandlerResult, LoopbackMessage, refuse};
-pub use events::{Event, MastershipInfo, RebasedFile, WaitingCommits};
+pub use events::{Event, MastershipInfo, WaitingCommits};
 pub use io::{Action, Input, LOADED_WINDOW_BYTES, LOADS_MAX, PollTiming};
 pub use jobs::{GenerationJob, JobDone, JobPurpose, Jobs};
 pub use local_file::{
-    BlockListState, DamageAssessment, DamageRelevance, DamagedBlockTable, DiskCapacity,
-    DiskTaskPurpose, FETCH_BYTES_MAX, KnownMark, LocalFile, MarkOrigin, NextGenerationFile,
-    RepairBlocker, ServedFile, TransactionPiece, UnreportedCutTails, VisibleExtent,
-    read_earlier_losses, rechain_onto,
+    BlockListState, CompleteNextFile, DamageAssessment, DamageRelevance, DamagedBlockTable,
+    DiskCapacity, DiskTaskPurpose, FETCH_BYTES_MAX, KnownMark, LocalFile, MarkOrigin,
+    NextGenerationFile, RepairBlocker, ServedFile, TransactionPiece, UnreportedCutTails,
+    VisibleExtent, read_earlier_losses,
 };
 pub use members::IgnoreReason;
 pub use peers::Peers;

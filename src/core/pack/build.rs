@@ -15,12 +15,15 @@ use roaring::RoaringTreemap;
 use super::blocks::BlockHasher;
 use super::output::PackOutputWriter;
 use super::read_back::{BaseReadBack, Expected};
+use super::rechain::RechainPass;
 use super::walk::{IndexBuildingScan, IndexedRecordReader, ReachabilityWalk};
 use super::{
     FinishedBase, JobError, JobOutcome, JobStepResult, MarkJob, MarkResult, OBJECTS_PER_STEP_MAX,
     RunBoth, STEP_BYTES, scale_progress,
 };
-use crate::shelf::{self, DamageMap, OffsetMapLayout, OidMap, PREFIX, SlotValueGenerator, TxMeta};
+use crate::shelf::{
+    self, DamageMap, OffsetMapLayout, OidMap, OpenedShelf, PREFIX, SlotValueGenerator, TxMeta,
+};
 use crate::storage::Disk;
 use crate::storage::table_file::DataFileIdentity;
 use crate::storage::task::CURRENT;
@@ -73,6 +76,8 @@ enum BuildStage {
         next_slot: u64,
     },
     Hash(Box<BaseWriter>, Box<BaseReadBack>),
+    /// The only stage of a job that appends to a finished base.
+    Rechain(Box<RechainPass>),
     Over,
 }
 
@@ -106,6 +111,11 @@ impl BuildBaseJob {
             restore_params: Some(past),
             ..BuildBaseJob::whole(file, to)
         }
+    }
+
+    /// Appends later transactions to a base that is open. The outcome is `JobOutcome::Opened`.
+    pub(crate) fn rechain(pass: RechainPass) -> BuildBaseJob {
+        BuildBaseJob::starting_with(BuildStage::Rechain(Box::new(pass)), String::new())
     }
 
     /// Makes the build skip damaged blocks. The damage map must be valid at P.
@@ -152,6 +162,7 @@ impl BuildBaseJob {
             BuildStage::Start(_) | BuildStage::Over => 0,
             BuildStage::Read(history) => history.read_and_total_bytes().0,
             BuildStage::Mark(mark) => mark.bytes_read(),
+            BuildStage::Rechain(pass) => pass.bytes_read_and_written(),
             BuildStage::Walk(base, _)
             | BuildStage::Rest(base, _)
             | BuildStage::Map { base, .. } => self.bytes_read_before_writing + base.io_bytes(),
@@ -163,8 +174,18 @@ impl BuildBaseJob {
         }
     }
 
+    pub(super) fn paced_bytes(&self) -> u64 {
+        match &self.stage {
+            BuildStage::Rechain(pass) => pass.paced_bytes(),
+            _ => self.bytes_read_and_written(),
+        }
+    }
+
+    /// A file that has its final name is for the core to remove.
     pub(super) fn remove_output_file(self, disk: &dyn Disk) {
-        let _ = disk.remove(&self.output_name);
+        if !self.output_name.is_empty() {
+            let _ = disk.remove(&self.output_name);
+        }
     }
 
     pub(super) fn step(
@@ -196,6 +217,15 @@ impl BuildBaseJob {
                 }
                 self.stage = BuildStage::Hash(base, read_back);
                 scale_progress(900, 1000, part, whole)
+            }
+            BuildStage::Rechain(mut pass) => {
+                let permille = pass.step()?;
+                if pass.is_done() {
+                    let opened = OpenedShelf { shelf: pass.into_shelf(), torn: None };
+                    return Ok(JobStepResult::Done(JobOutcome::Opened(Box::new(opened))));
+                }
+                self.stage = BuildStage::Rechain(pass);
+                permille
             }
             BuildStage::Over => panic!("a build that is over was stepped again"),
         };
@@ -414,7 +444,7 @@ impl BaseWriter {
         let mut output = PackOutputWriter::new(disk.create(to)?);
         // The source of a restore may be another file than the one that commits go to.
         if history.file.is_named(CURRENT).unwrap_or(false) {
-            output.sync_rarely_until_commit(history.file.clone(), history.read_and_total_bytes().0);
+            output.sync_beside_commits(history.file.clone(), history.read_and_total_bytes().0);
         }
         output.push_head(&head_of_base(0));
         let record_reader = history.record_reader();

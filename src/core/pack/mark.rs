@@ -1,19 +1,27 @@
 //! Finds the objects that a pack keeps and those that it drops.
 //!
 //! P is fixed when a mark begins. F can be moved to later transactions any number of times. Each result is the same as
-//! that of a new mark at (P, F). Therefore the mark keeps two sets apart: what the root reaches as of P, and what was
-//! stored or referred to since. Each extension follows the references of the second set again.
+//! that of a new mark at (P, F), which can keep *less* than an earlier one. So the mark keeps three sets apart:
+//!
+//! * *Reached:* what the root reaches as of P. It never changes.
+//! * *Stored:* the other objects that were stored since P. Their references are in their transactions, so they are never
+//!   read. The references of all their versions count.
+//! * *Relinked:* garbage as of P that was referred to since and not stored, and what that reaches. Only this needs a
+//!   walk. Once an object of it is stored, its former references no longer count, and the walk begins again.
+//!
+//! So an extension reads the new transactions, and usually nothing else.
 
 use std::sync::Arc;
 
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
-use super::walk::{IndexBuildingScan, IndexedRecordReader, ReachabilityWalk};
+use super::pace::GapMeter;
+use super::walk::{IndexBuildingScan, IndexedRecordReader, ReachabilityWalk, TouchedOids};
 use super::{
     JobError, JobOutcome, JobStepResult, OBJECTS_PER_STEP_MAX, STEP_BYTES, scale_progress,
 };
-use crate::shelf::DamageMap;
+use crate::shelf::{DamageMap, OidMap};
 use crate::storage::Disk;
 use crate::types::{Oid, Seq};
 
@@ -33,9 +41,51 @@ pub struct MarkResult {
     /// The file as read so far, which only jobs use. None in a replay, which runs no jobs.
     #[serde(skip)]
     pub(super) source_scan: Option<Box<IndexBuildingScan>>,
-    /// The objects that the root reaches as of P. The next field is the length of their records.
-    reachable_oids: RoaringTreemap,
-    reachable_bytes: u64,
+    /// Like `source_scan`, only for an extension.
+    #[serde(skip)]
+    sets: Box<KeptSets>,
+}
+
+/// The three sets of kept objects, and the lengths of their records.
+#[derive(Default)]
+struct KeptSets {
+    reached: RoaringTreemap,
+    reached_bytes: u64,
+    /// The length of each object's newest record.
+    stored: OidMap,
+    stored_bytes: u64,
+    /// The oids outside of `reached` that were referred to since P. The walk for `relinked` begins with them.
+    referred: RoaringTreemap,
+    relinked: RoaringTreemap,
+    relinked_bytes: u64,
+}
+
+impl KeptSets {
+    fn add(&mut self, touched: TouchedOids) {
+        for (oid, bytes) in
+            touched.stored.into_iter().filter(|(oid, _)| !self.reached.contains(oid.0))
+        {
+            self.stored_bytes += bytes;
+            self.stored_bytes -= self.stored.insert(oid, bytes).unwrap_or(0);
+            if self.relinked.contains(oid.0) && !mutant!(RelinkedWalkedOnce) {
+                (self.relinked, self.relinked_bytes) = (RoaringTreemap::new(), 0);
+            }
+        }
+        self.referred |= touched.referred - &self.reached;
+    }
+
+    fn reached_or_stored(&self) -> RoaringTreemap {
+        self.stored.oids() | &self.reached
+    }
+
+    /// The walk that finds what `relinked` lacks. When it ends, it has seen all kept objects.
+    fn walk_of_relinked(&self, index: &OidMap) -> ReachabilityWalk {
+        let known = self.reached_or_stored() | &self.relinked;
+        let starts = &self.referred - &known;
+        let mut walk = ReachabilityWalk::skipping_oids(known);
+        starts.iter().for_each(|oid| walk.enqueue_if_unseen(Oid(oid), index));
+        walk
+    }
 }
 
 /// The job that computes a [`MarkResult`].
@@ -43,12 +93,14 @@ pub struct MarkJob {
     file_name: String,
     root_walk_seq: Seq,
     cut_seq: Seq,
-    /// Length of the records that were visited from the root, and then from the objects that changed since P.
-    root_reachable_bytes: u64,
-    kept_since_walk_bytes: u64,
-    earlier_mark_read_bytes: u64,
-    finished_walks_read_bytes: u64,
-    total_read_bytes: u64,
+    sets: Box<KeptSets>,
+    /// Where this job has begun to scan the file, and how much it has scanned.
+    scan_start_offset: u64,
+    scanned_bytes: u64,
+    /// Bytes that walks have read.
+    walked_bytes: u64,
+    /// For an extension, which chases the clients.
+    gap: Option<GapMeter>,
     damage_map: Option<Arc<DamageMap>>,
     stage: MarkStage,
 }
@@ -61,9 +113,9 @@ enum MarkStage {
     /// Walks from the root as of P.
     Reach(Box<IndexBuildingScan>, ReachabilityWalk, IndexedRecordReader),
     /// Continues reading up to F.
-    ReadOn(Box<IndexBuildingScan>, RoaringTreemap),
-    /// Walks from the objects that were stored or referred to since P.
-    Close(Box<IndexBuildingScan>, RoaringTreemap, ReachabilityWalk, IndexedRecordReader),
+    ReadOn(Box<IndexBuildingScan>),
+    /// Walks from the garbage that was referred to since P.
+    Close(Box<IndexBuildingScan>, ReachabilityWalk, IndexedRecordReader),
     Over,
 }
 
@@ -84,11 +136,11 @@ impl MarkJob {
             file_name,
             root_walk_seq: p,
             cut_seq,
-            root_reachable_bytes: 0,
-            kept_since_walk_bytes: 0,
-            earlier_mark_read_bytes: 0,
-            finished_walks_read_bytes: 0,
-            total_read_bytes: 0,
+            sets: Box::default(),
+            scan_start_offset: 0,
+            scanned_bytes: 0,
+            walked_bytes: 0,
+            gap: None,
             damage_map: None,
             stage,
         }
@@ -103,11 +155,14 @@ impl MarkJob {
     pub fn extend(file: String, marked: MarkResult, f: Seq) -> MarkJob {
         assert!(marked.f <= f, "a mark at {} cannot be extended to {f}", marked.f);
         let Some(history) = marked.source_scan else { return MarkJob::new(file, f) };
-        let root_reachable_bytes = marked.reachable_bytes;
-        let earlier_mark_read_bytes = history.read_and_total_bytes().0;
-        let stage = MarkStage::ReadOn(history, marked.reachable_oids);
-        let job = MarkJob::starting_with(file, marked.p, f, stage);
-        MarkJob { root_reachable_bytes, earlier_mark_read_bytes, ..job }
+        let scan_start_offset = history.read_and_total_bytes().0;
+        let job = MarkJob::starting_with(file, marked.p, f, MarkStage::ReadOn(history));
+        MarkJob { sets: marked.sets, scan_start_offset, ..job }
+    }
+
+    /// Lets an extension also read what the clients add, beside its rate.
+    pub(crate) fn chasing(self, gap: GapMeter) -> MarkJob {
+        MarkJob { gap: Some(gap), ..self }
     }
 
     /// The scan with which this mark begins, if one walk from the root finds all kept objects.
@@ -124,7 +179,11 @@ impl MarkJob {
     }
 
     pub(super) fn bytes_read(&self) -> u64 {
-        self.total_read_bytes
+        self.scanned_bytes + self.walked_bytes
+    }
+
+    pub(super) fn paced_bytes(&self) -> u64 {
+        self.gap.map_or(self.scanned_bytes, |gap| gap.gained_bytes()) + self.walked_bytes
     }
 
     pub(super) fn step(&mut self, disk: &dyn Disk) -> Result<JobStepResult, JobError> {
@@ -143,9 +202,9 @@ impl MarkJob {
             MarkStage::Reach(history, walk, records) => {
                 self.walk_from_root(history, walk, records)?
             }
-            MarkStage::ReadOn(history, reached) => self.read_up_to_cut(history, reached)?,
-            MarkStage::Close(history, reached, walk, records) => {
-                match self.walk_from_touched_objects(history, reached, walk, records)? {
+            MarkStage::ReadOn(history) => self.read_up_to_cut(history)?,
+            MarkStage::Close(history, walk, records) => {
+                match self.walk_relinked_objects(history, walk, records)? {
                     Some(marked) => return Ok(JobStepResult::Done(JobOutcome::Marked(marked))),
                     None => 950,
                 }
@@ -161,7 +220,7 @@ impl MarkJob {
     ) -> Result<u32, JobError> {
         let reached = history.step()?;
         let (part, whole) = history.read_and_total_bytes();
-        self.total_read_bytes = part;
+        self.scanned_bytes = part;
         if !reached {
             self.stage = MarkStage::Read(history);
             return Ok(scale_progress(0, 400, part, whole));
@@ -182,12 +241,13 @@ impl MarkJob {
         mut walk: ReachabilityWalk,
         mut records: IndexedRecordReader,
     ) -> Result<u32, JobError> {
+        let read_before = records.bytes_read;
         let is_finished =
-            walk_one_step(&history, &mut walk, &mut records, &mut self.root_reachable_bytes)?;
-        self.update_read_bytes(&history, &records);
+            walk_one_step(&history, &mut walk, &mut records, &mut self.sets.reached_bytes)?;
+        self.walked_bytes += records.bytes_read - read_before;
         if is_finished {
-            self.finished_walks_read_bytes += records.bytes_read;
-            self.stage = MarkStage::ReadOn(history, walk.seen_oids);
+            self.sets.reached = walk.seen_oids;
+            self.stage = MarkStage::ReadOn(history);
             return Ok(800);
         }
         let (part, whole) = walk.visited_and_total_count(&history.record_offsets);
@@ -195,62 +255,51 @@ impl MarkJob {
         Ok(scale_progress(400, 800, part, whole))
     }
 
-    fn read_up_to_cut(
-        &mut self,
-        mut history: Box<IndexBuildingScan>,
-        reached: RoaringTreemap,
-    ) -> Result<u32, JobError> {
+    fn read_up_to_cut(&mut self, mut history: Box<IndexBuildingScan>) -> Result<u32, JobError> {
         history.extend_to_seq(self.cut_seq)?;
-        if !history.step()? {
-            self.stage = MarkStage::ReadOn(history, reached);
+        let has_reached_cut = history.step()?;
+        self.sets.add(history.touched.replace(TouchedOids::default()).unwrap_or_default());
+        let offset = history.read_and_total_bytes().0;
+        self.scanned_bytes = offset - self.scan_start_offset;
+        if let Some(gap) = &mut self.gap {
+            gap.note_gap(history.file.len()?.saturating_sub(offset));
+        }
+        if !has_reached_cut {
+            self.stage = MarkStage::ReadOn(history);
             return Ok(850);
         }
-        let mut walk = ReachabilityWalk::skipping_oids(reached.clone());
-        for oid in history.stored_or_referred_oids.iter().flatten() {
-            walk.enqueue_if_unseen(Oid(oid), &history.record_offsets);
-        }
+        let walk = self.sets.walk_of_relinked(&history.record_offsets);
         let records = history.record_reader();
-        self.stage = MarkStage::Close(history, reached, walk, records);
+        self.stage = MarkStage::Close(history, walk, records);
         Ok(900)
     }
 
-    fn walk_from_touched_objects(
+    fn walk_relinked_objects(
         &mut self,
         history: Box<IndexBuildingScan>,
-        reachable_oids: RoaringTreemap,
         mut walk: ReachabilityWalk,
         mut records: IndexedRecordReader,
     ) -> Result<Option<MarkResult>, JobError> {
+        let read_before = records.bytes_read;
         let is_finished =
-            walk_one_step(&history, &mut walk, &mut records, &mut self.kept_since_walk_bytes)?;
-        self.update_read_bytes(&history, &records);
+            walk_one_step(&history, &mut walk, &mut records, &mut self.sets.relinked_bytes)?;
+        self.walked_bytes += records.bytes_read - read_before;
         if !is_finished {
-            self.stage = MarkStage::Close(history, reachable_oids, walk, records);
+            self.stage = MarkStage::Close(history, walk, records);
             return Ok(None);
         }
         let kept = walk.seen_oids;
-        let dead = history.record_offsets.oids() - &kept;
-        let reachable_bytes = self.root_reachable_bytes;
-        let kept_bytes = reachable_bytes + self.kept_since_walk_bytes;
-        let MarkJob { root_walk_seq: p, cut_seq: f, .. } = *self;
-        let source_scan = Some(history);
-        let marked = MarkResult {
-            p,
-            f,
+        let mut sets = std::mem::take(&mut self.sets);
+        sets.relinked = &kept - sets.reached_or_stored();
+        Ok(Some(MarkResult {
+            p: self.root_walk_seq,
+            f: self.cut_seq,
+            dead: history.record_offsets.oids() - &kept,
             kept,
-            dead,
-            kept_bytes,
-            source_scan,
-            reachable_oids,
-            reachable_bytes,
-        };
-        Ok(Some(marked))
-    }
-
-    fn update_read_bytes(&mut self, history: &IndexBuildingScan, records: &IndexedRecordReader) {
-        self.total_read_bytes = history.read_and_total_bytes().0 - self.earlier_mark_read_bytes
-            + self.finished_walks_read_bytes
-            + records.bytes_read;
+            kept_bytes: sets.reached_bytes + sets.stored_bytes + sets.relinked_bytes,
+            source_scan: Some(history),
+            sets,
+        }))
     }
 }
 

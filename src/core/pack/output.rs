@@ -9,9 +9,11 @@ use crate::storage::{DiskError, DiskFile};
 use crate::types::Chain;
 
 const WRITE_BUFFER_BYTES: u64 = 1 << 20;
-/// Bytes written between two syncs of a base, on a node that also syncs commits. A commit may wait for this much I/O.
+/// Bytes written between two syncs of a base, on a node that also syncs commits. A commit may wait for this much I/O,
+/// and for as much as the clients themselves have written since the last sync. Without that part, a disk with slow syncs
+/// would let the clients write more than the job.
 const SYNC_INTERVAL_BYTES: u64 = 256 << 10;
-/// The same while nothing is committed. Only the first commit may wait for this much.
+/// The same at most, and while nothing is committed. Only the first commit may wait for this much.
 const IDLE_SYNC_INTERVAL_BYTES: u64 = 4 << 20;
 
 /// A file that is written from its beginning to its end.
@@ -23,8 +25,10 @@ pub(super) struct PackOutputWriter {
     checksum: RunningChecksum,
     unsynced_bytes: u64,
     sync_interval_bytes: u64,
-    /// While nothing is committed: the current file of the node, and its length.
-    idle_file: Option<(Arc<dyn DiskFile>, u64)>,
+    /// The current file of the node, and its length at the last sync.
+    current_file: Option<(Arc<dyn DiskFile>, u64)>,
+    /// Nothing was committed since the job began.
+    is_idle: bool,
     /// During the second pass of a restore: the hash of its bytes, and the end of the file.
     second_pass_hash_and_end: Option<(Sha1, u64)>,
 }
@@ -38,22 +42,30 @@ impl PackOutputWriter {
             checksum: RunningChecksum::new(),
             unsynced_bytes: 0,
             sync_interval_bytes: SYNC_INTERVAL_BYTES,
-            idle_file: None,
+            current_file: None,
+            is_idle: false,
             second_pass_hash_and_end: None,
         }
     }
 
-    pub fn sync_only_at_end(&mut self) {
-        self.sync_interval_bytes = u64::MAX;
-        self.idle_file = None;
+    /// Continues a file whose length is `end`.
+    pub fn appending(file: Arc<dyn DiskFile>, end: u64) -> PackOutputWriter {
+        PackOutputWriter { buffer_start_offset: end, ..PackOutputWriter::new(file) }
     }
 
-    /// Syncs in larger pieces for as long as `current` has the length `len`.
-    pub fn sync_rarely_until_commit(&mut self, current: Arc<dyn DiskFile>, len: u64) {
-        if current.len().is_ok_and(|present| present == len) {
+    pub fn sync_only_at_end(&mut self) {
+        self.sync_interval_bytes = u64::MAX;
+        (self.current_file, self.is_idle) = (None, false);
+    }
+
+    /// Fits the syncs to the commits that go to `current`. It is idle as long as it has the length `idle_len`.
+    pub fn sync_beside_commits(&mut self, current: Arc<dyn DiskFile>, idle_len: u64) {
+        let len = current.len().unwrap_or(0);
+        self.is_idle = len == idle_len;
+        if self.is_idle {
             self.sync_interval_bytes = IDLE_SYNC_INTERVAL_BYTES;
-            self.idle_file = Some((current, len));
         }
+        self.current_file = Some((current, len));
     }
 
     pub fn end(&self) -> u64 {
@@ -71,10 +83,14 @@ impl PackOutputWriter {
 
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), DiskError> {
         self.checksum.push(bytes);
-        if self.buf.len() as u64 >= WRITE_BUFFER_BYTES.min(self.sync_interval_bytes) {
-            self.flush()?;
+        // A long record must not reach the disk in one piece.
+        for piece in bytes.chunks(SYNC_INTERVAL_BYTES as usize) {
+            let unsynced_room = self.sync_interval_bytes.saturating_sub(self.unsynced_bytes);
+            if self.buf.len() as u64 >= WRITE_BUFFER_BYTES.min(unsynced_room) {
+                self.flush()?;
+            }
+            self.buf.extend_from_slice(piece);
         }
-        self.buf.extend_from_slice(bytes);
         Ok(())
     }
 
@@ -88,7 +104,10 @@ impl PackOutputWriter {
             Some((hash, _)) => hash.update(&self.buf),
             None => {
                 self.file.write_at(self.buffer_start_offset, &self.buf)?;
-                if self.idle_file.is_some() && !self.buf.is_empty() {
+                if self.sync_interval_bytes > WRITE_BUFFER_BYTES
+                    && self.current_file.is_some()
+                    && !self.buf.is_empty()
+                {
                     // The disk works while the next buffer is filled, and the sync has less to wait for.
                     self.file.start_writing(self.buffer_start_offset, self.buf.len() as u64);
                 }
@@ -97,16 +116,26 @@ impl PackOutputWriter {
         }
         self.buffer_start_offset = self.end();
         self.buf.clear();
-        if let Some((current, len)) = self.idle_file.take() {
-            self.sync_interval_bytes = SYNC_INTERVAL_BYTES;
-            self.sync_rarely_until_commit(current, len);
+        if self.is_idle && self.take_committed_bytes() > 0 {
+            (self.is_idle, self.sync_interval_bytes) = (false, SYNC_INTERVAL_BYTES);
         }
         // A single sync at the end would occupy the disk for seconds, and delay the syncs of commits.
         if self.unsynced_bytes >= self.sync_interval_bytes {
             self.file.sync()?;
             self.unsynced_bytes = 0;
+            if !self.is_idle {
+                let bytes = SYNC_INTERVAL_BYTES.saturating_add(self.take_committed_bytes());
+                self.sync_interval_bytes = bytes.min(IDLE_SYNC_INTERVAL_BYTES);
+            }
         }
         Ok(())
+    }
+
+    /// By how much the current file has changed its length since the last call.
+    fn take_committed_bytes(&mut self) -> u64 {
+        let Some((current, known_len)) = &mut self.current_file else { return 0 };
+        let len = current.len().unwrap_or(0);
+        len.abs_diff(std::mem::replace(known_len, len))
     }
 
     /// After a flush: begins again at offset 0, and only hashes what follows.

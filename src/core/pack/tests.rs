@@ -205,6 +205,53 @@ fn marks_and_bases_match_the_definition() {
     }
 }
 
+/// Mostly garbage, of which later commits refer to some and store some.
+#[test]
+fn an_extended_mark_equals_a_new_one_although_that_can_keep_less() {
+    let mut shrunk_count = 0;
+    for seed in 0..150 {
+        let disk = MemDisk::new();
+        let (_, states, changes) = history(&disk, seed, 50);
+        let p = 25;
+        let mut marked = mark(&disk, MarkJob::new("f".into(), Seq(p)));
+        let mut numbers = Numbers(seed);
+        while marked.f.0 < 50 {
+            let f = (marked.f.0 + 1 + numbers.below(3)).min(50);
+            let kept_before = marked.kept.clone();
+            marked = mark(&disk, MarkJob::extend("f".into(), marked, Seq(f)));
+            let new = mark(&disk, MarkJob::between("f".into(), Seq(p), Seq(f)));
+            assert_eq!(
+                (&marked.dead, marked.kept_bytes),
+                (&new.dead, new.kept_bytes),
+                "seed {seed}, F {f}"
+            );
+            let defined = kept(&states, &changes, p as usize, f as usize);
+            assert_eq!(BTreeSet::from_iter(&marked.kept), defined, "seed {seed}, F {f}");
+            shrunk_count += u32::from(!kept_before.is_subset(&marked.kept));
+        }
+    }
+    assert!(shrunk_count > 20, "only {shrunk_count} extensions have kept less");
+}
+
+#[test]
+fn an_extension_beside_an_import_reads_only_the_new_transactions() {
+    let disk = MemDisk::new();
+    let mut shelf = Shelf::create(&disk, "f").unwrap();
+    let p = commit(&mut shelf, &[(0, b"root", &[])]);
+    let mut marked = mark(&disk, MarkJob::new("f".into(), p));
+    for oid in 1..20 {
+        let before = shelf.tip().offset;
+        let f = commit(&mut shelf, &[(0, b"root", &[oid]), (oid, &[7; 50_000], &[oid - 1])]);
+        let mut job = Job::Mark(MarkJob::extend("f".into(), marked, f));
+        marked = loop {
+            if let JobStepResult::Done(JobOutcome::Marked(marked)) = job.step(&disk).unwrap() {
+                break marked;
+            }
+        };
+        assert_eq!((job.moved(), marked.kept.len()), (shelf.tip().offset - before, oid + 1));
+    }
+}
+
 fn check_base(
     disk: &MemDisk,
     old: &Shelf,

@@ -9,7 +9,8 @@ use roaring::RoaringTreemap;
 use super::skip_damage::{DamageSkippingScan, UnverifiableByteRanges};
 use super::{JobError, STEP_BYTES};
 use crate::shelf::{
-    self, DamageMap, OidMap, Scan, ScanItem, ScanStepResult, ShelfError, TornTail, read_be_u64_at,
+    self, DamageMap, OidMap, Scan, ScanItem, ScanStepResult, ShelfError, TornTail,
+    TxRecordLocation, read_be_u64_at,
 };
 use crate::storage::{Disk, DiskFile};
 use crate::types::{Generation, Oid, Seq, Tip};
@@ -27,8 +28,8 @@ pub(super) struct IndexBuildingScan {
     scan: Scan,
     /// The offsets of all objects, as of the end of what was read.
     pub record_offsets: OidMap,
-    /// After the first call of `extend_to_seq`: all oids that were stored or referred to since.
-    pub stored_or_referred_oids: Option<RoaringTreemap>,
+    /// After the first call of `extend_to_seq`: what was stored or referred to, until the caller takes it.
+    pub touched: Option<TouchedOids>,
     /// The last seq to read. None: read the whole file, which must not be growing, and may be a plain Durus file.
     last_seq_to_read: Option<Seq>,
     /// Whether transactions that stock Durus wrote after the last seal count too.
@@ -36,6 +37,25 @@ pub(super) struct IndexBuildingScan {
     /// For a damaged file: reads the part before the start of `scan`, and skips the damaged blocks.
     damage_scan: Option<DamageSkippingScan>,
     unverifiable_ranges: UnverifiableByteRanges,
+}
+
+/// What transactions have stored or referred to.
+#[derive(Default)]
+pub(super) struct TouchedOids {
+    /// The oid of each stored record, and its length in the file, in the order of the file.
+    pub stored: Vec<(Oid, u64)>,
+    pub referred: RoaringTreemap,
+}
+
+impl TouchedOids {
+    fn add_transaction(&mut self, bytes: &[u8], records: &[TxRecordLocation]) {
+        for at in records {
+            self.stored.push((at.oid, 8 + at.len));
+            // The scan has checked the record.
+            let refs = shelf::refs(at.record(bytes)).into_iter().flatten();
+            self.referred.extend(refs.map(|oid| oid.0));
+        }
+    }
 }
 
 impl IndexBuildingScan {
@@ -74,7 +94,7 @@ impl IndexBuildingScan {
             file: scan.file(),
             scan,
             record_offsets: OidMap::new(),
-            stored_or_referred_oids: None,
+            touched: None,
             last_seq_to_read,
             accepts_unchained_tail: false,
             damage_scan,
@@ -84,8 +104,8 @@ impl IndexBuildingScan {
 
     /// Extends the read to `until`, using the file's present length, and records all oids stored or referred to.
     pub fn extend_to_seq(&mut self, until: Seq) -> Result<(), JobError> {
-        if self.stored_or_referred_oids.is_none() || self.last_seq_to_read != Some(until) {
-            self.stored_or_referred_oids.get_or_insert_default();
+        if self.touched.is_none() || self.last_seq_to_read != Some(until) {
+            self.touched.get_or_insert_default();
             self.last_seq_to_read = Some(until);
             self.scan.go_on(self.last_seq_to_read)?;
         }
@@ -116,18 +136,13 @@ impl IndexBuildingScan {
             }
             return Ok(false);
         }
-        let IndexBuildingScan { scan, record_offsets, stored_or_referred_oids: touched, .. } = self;
+        let IndexBuildingScan { scan, record_offsets, touched, .. } = self;
         let progress = scan.step(STEP_BYTES, &mut |found| {
             index_record_offsets(record_offsets, &found);
             if let (ScanItem::Chained { bytes, records, .. }, Some(touched)) =
                 (&found, &mut *touched)
             {
-                for at in *records {
-                    touched.insert(at.oid.0);
-                    // The scan has checked the record.
-                    let refs = shelf::refs(at.record(bytes)).into_iter().flatten();
-                    touched.extend(refs.map(|oid| oid.0));
-                }
+                touched.add_transaction(bytes, records);
             }
         })?;
         let name = || self.file.name().to_owned();

@@ -389,18 +389,23 @@ impl Shelf {
     /// Appends the transaction `tx` with the bytes `bytes`, whose chain follows the tip. The caller writes them at the
     /// offset of the old tip. They are kept in memory until `written_to`.
     pub fn append(&mut self, tx: &ParsedTx, bytes: Bytes) {
-        if let Err(why) = self.check_next(tx) {
+        assert_eq!(tx.len, bytes.len() as u64, "bytes of another transaction: {:?}", tx.meta);
+        self.unwritten_appends.push_back(UnwrittenBytes { offset: self.tip.offset, bytes });
+        self.append_written(tx.clone());
+    }
+
+    /// Like `append`, for a caller that writes the bytes before anything reads them.
+    pub(crate) fn append_written(&mut self, tx: ParsedTx) {
+        if let Err(why) = self.check_next(&tx) {
             panic!("appended to an open file: {why}");
         }
-        assert_eq!(tx.len, bytes.len() as u64, "bytes of another transaction: {:?}", tx.meta);
         let offset = self.tip.offset;
         self.tip = tx.tip(offset);
         self.tip_time_us = tx.meta.time_us;
         self.tx_ends.push(self.tip.offset);
-        self.unwritten_appends.push_back(UnwrittenBytes { offset, bytes });
         push_recent_chain_record(&mut self.recent_chain_records, tx.meta, tx.chain);
-        let records = tx.records.clone();
-        self.unindexed_transactions.push_back(UnindexedTx { offset, meta: tx.meta, records });
+        let ParsedTx { meta, records, .. } = tx;
+        self.unindexed_transactions.push_back(UnindexedTx { offset, meta, records });
     }
 
     /// Records that the file contains all bytes before `offset`, and drops them from memory. The caller must ignore

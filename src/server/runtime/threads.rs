@@ -317,7 +317,7 @@ impl RunningJob {
             let now_us = self.start_time.elapsed().as_micros() as u64;
             let rate =
                 job.rate(&self.rate_limits.read().expect("nobody panics while it holds this"));
-            let wait_us = self.rate_limiter.wait_us(now_us, job.moved(), rate);
+            let wait_us = self.rate_limiter.wait_us(now_us, job.paced_bytes(), rate);
             let is_urgent = self.orders.is_urgent.load(Ordering::Relaxed);
             if is_urgent && priority == Priority::Low {
                 return ControlFlow::Continue(());

@@ -4,7 +4,7 @@ use packmaster_core::mutants::Mutant;
 
 use crate::faults::weight;
 use crate::physics::{ThroughputLimits, mb};
-use crate::{Crowding, MissedChanges, Options, SlowJob, StallScenario};
+use crate::{BusyWork, Crowding, MissedChanges, Options, SlowJob, StallScenario};
 
 /// Options under which the rule matters often: for example more packs, or more data to cut back.
 pub fn options_for(mutant: Mutant) -> Options {
@@ -47,6 +47,16 @@ pub fn options_for(mutant: Mutant) -> Options {
         M::NoPackOnLowSpace | M::OldFileNotReleased | M::UselessPackRepeated => {
             Options::with_filling_disks()
         }
+        M::CoreRechainsAll | M::ReadyReportsEarly => Options::with_busy_clients(BusyWork::Pack, 0),
+        M::ChaseKeepsToRate => Options::with_busy_clients(BusyWork::PackAtLowRate, 2),
+        M::LosingJobStarves => Options::with_busy_clients(BusyWork::PackOnBusyProcessors, 4),
+        M::OutrunNodeAwaited => Options::with_busy_clients(BusyWork::PackBesideSlowSlave, 0),
+        M::MarkedBeforeWatch | M::RelinkedWalkedOnce | M::PassUnsynced => Options {
+            clients: 8,
+            every_us: Some(200_000),
+            favour: vec![(weight::PACK, 150), (weight::SLOW_DISK, 40), (weight::CRASH, 20)],
+            ..usual
+        },
         M::PackRoomTaken | M::UrgentJobStarves => crowded(Crowding::Bursts),
         M::UselessPackAwaited => crowded(Crowding::NoGarbage),
         M::PausedPackAwaited => crowded(Crowding::Pause),

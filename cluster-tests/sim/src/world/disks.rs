@@ -183,7 +183,7 @@ impl World {
         let now_us = self.now;
         let process = self.process(node);
         let Some((mut work, mut pace)) = process.jobs.remove(&job) else { return };
-        let wait_us = pace.wait_us(now_us, work.moved(), work.rate(&process.job_rates));
+        let wait_us = pace.wait_us(now_us, work.paced_bytes(), work.rate(&process.job_rates));
         if wait_us > 0 {
             process.jobs.insert(job, (work, pace));
             self.count("job kept to its rate");

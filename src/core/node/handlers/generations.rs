@@ -52,8 +52,8 @@ use self::space::DiskSpace;
 use self::tail_fetch::TailFetchInput;
 use crate::control::{Refusal, Requester};
 use crate::node::state::{
-    Context, GenerationJob, HandlerResult, JobDone, MastershipInfo, NextGenerationFile, ServedFile,
-    VisibleExtent, WaitingCommits, local_file, members,
+    CompleteNextFile, Context, GenerationJob, HandlerResult, JobDone, MastershipInfo,
+    NextGenerationFile, ServedFile, VisibleExtent, WaitingCommits, local_file, members,
 };
 use crate::pack::JobOutcome;
 use crate::replication::wire::Position;
@@ -182,12 +182,13 @@ impl GenerationHandler {
     }
 
     /// Takes the next generation's file if it is complete and was elected. The caller must make it the current file.
-    pub fn take_elected_next_file(&mut self, cx: &mut Context) -> Option<NextGenerationFile> {
-        if !local_file::next_is_elected(cx) || cx.file.next_complete().is_none() {
+    pub fn take_elected_next_file(&mut self, cx: &mut Context) -> Option<CompleteNextFile> {
+        if !local_file::next_is_elected(cx) {
             return None;
         }
+        let next = cx.file.take_complete_next_file()?;
         self.pack.on_next_file_taken();
-        cx.file.take_next_file()
+        Some(next)
     }
 
     pub fn on_generation_switched(&mut self, cx: &mut Context) {
@@ -347,18 +348,25 @@ impl GenerationHandler {
     // ---- jobs ----
 
     /// The jobs of a mark or a pack that holds back commits, and of a rebase, since that pack may need this node. A
-    /// pack of a damaged file holds back the backups.
+    /// pack of a damaged file holds back the backups. Also the jobs that would not gain on the clients otherwise.
     pub fn urgent_jobs(&self, cx: &Context) -> Vec<u64> {
         let mut jobs = self
             .pack
             .running_jobs()
             .chain(self.space.mark_job())
             .chain(self.rebase.build_job())
+            .chain(cx.file.next_file().and_then(NextGenerationFile::running_job))
             .chain(self.base_fetch().and_then(BaseFetch::verifying_job))
             .peekable();
         let is_urgent = jobs.peek().is_some()
             && (self.space.are_commits_held(cx) || local_file::is_damage_only_garbage(cx));
-        jobs.filter(|_| is_urgent && !mutant!(UrgentJobStarves)).collect()
+        let chasing = [
+            self.pack.losing_mark_job(),
+            cx.file.next_file().and_then(NextGenerationFile::urgent_job),
+        ];
+        jobs.filter(|_| is_urgent && !mutant!(UrgentJobStarves))
+            .chain(chasing.into_iter().flatten())
+            .collect()
     }
 
     /// The setting `pack.rate`, or 0 for no limit while commits wait for work that nobody has asked for.
@@ -375,7 +383,9 @@ impl GenerationHandler {
     /// A job has ended. The pack, rebase or fetch that started it may have ended before.
     pub fn on_job_done(&mut self, purpose: GenerationJob, done: JobDone, cx: &mut Context) {
         let job = done.job_id;
-        if matches!(purpose, GenerationJob::NewBase) && space::has_job_lacked_space(&done) {
+        if matches!(purpose, GenerationJob::NewBase | GenerationJob::Rechain)
+            && space::has_job_lacked_space(&done)
+        {
             self.shared.old_files.remove_next_file(cx);
         }
         match purpose {
@@ -395,6 +405,7 @@ impl GenerationHandler {
             GenerationJob::Mark | GenerationJob::NewBase | GenerationJob::BaseFetch => {
                 discard_job_result(done, cx)
             }
+            GenerationJob::Rechain => self.on_pass_done(done, cx),
             GenerationJob::OpenOld => self.server.on_old_file_opened(done.result, cx),
             GenerationJob::Serve => {
                 self.server.on_serve_job_done(job, done.result, &mut self.shared.stats, cx)
@@ -402,7 +413,20 @@ impl GenerationHandler {
         }
     }
 
+    fn on_pass_done(&mut self, done: JobDone, cx: &mut Context) {
+        let (is_of_rebase, is_damage) =
+            (local_file::next_is_elected(cx), done.has_hit_damaged_block);
+        match local_file::on_pass_done(done, cx) {
+            Ok(()) => {}
+            Err(error) if is_of_rebase => {
+                self.rebase.on_rechain_failed(error.to_string(), &mut self.shared, cx)
+            }
+            Err(error) => self.pack.on_rechain_failed(&error, is_damage, cx),
+        }
+    }
+
     pub fn on_job_progress(&mut self, job: u64, permille: u32, moved: u64, cx: &mut Context) {
+        cx.file.on_pass_progress(job, moved);
         self.pack.on_job_progress(job, permille, moved);
         if self.rebase.build_job() == Some(job) || self.is_base_fetch_job(job) {
             self.shared.stats.set_progress_permille(permille, cx.now);

@@ -3,7 +3,7 @@
 use roaring::RoaringTreemap;
 
 use super::Core;
-use crate::node::state::{RebasedFile, local_file, voter};
+use crate::node::state::{NextGenerationFile, local_file, voter};
 use crate::shelf::Shelf;
 use crate::types::Tip;
 
@@ -16,7 +16,7 @@ impl Core {
 
     /// Makes the next generation's file current, if that generation was elected and the file is complete.
     pub(super) fn rechain_and_flip_if_elected(&mut self) {
-        local_file::rechain_at_once(&mut self.cx);
+        local_file::rechain_if_due(&mut self.cx);
         self.flip_if_elected_and_complete();
     }
 
@@ -60,36 +60,28 @@ impl Core {
         self.cx.request_heartbeat();
     }
 
-    /// A node with an older generation changes to the base that it has built or fetched.
-    pub(super) fn on_rebased(&mut self, rebased: RebasedFile) {
-        let RebasedFile { shelf, durable_tip, removed_oids, is_built_locally, .. } = rebased;
-        let shares_cut = rebased.continues_old_file;
-        let end = shelf.tip().seq;
+    /// Changes to a fetched base that does not continue this node's file: that is blank, or has another history.
+    pub(super) fn on_rebased(&mut self, shelf: Shelf) {
+        let tip = shelf.tip();
         let old = self.cx.file.shelf().name().to_owned();
-        let is_given_up = !shares_cut && !self.cx.file.shelf().is_blank();
-        let removed = if shares_cut {
-            // The sessions must learn what is committed before the new file shows it.
-            self.make_committed_visible();
-            // This node's clients must be notified of the objects that the pack has removed.
-            removed_oids.unwrap_or_else(|| self.cx.file.shelf().oids() - shelf.oids())
-        } else {
-            self.clients.disconnect_if_shown_lost_data(self.cx.file.committed(), end, &mut self.cx);
-            self.cx.file.reset_for_other_history(end);
-            self.clients.on_history_replaced(end);
-            removed_oids.unwrap_or_default()
-        };
-        self.flip_to(shelf, durable_tip, removed, shares_cut);
+        let is_given_up = !self.cx.file.shelf().is_blank();
+        self.clients.disconnect_if_shown_lost_data(self.cx.file.committed(), tip.seq, &mut self.cx);
+        self.cx.file.reset_for_other_history(tip.seq);
+        self.clients.on_history_replaced(tip.seq);
+        self.flip_to(shelf, tip, RoaringTreemap::new(), false);
         if is_given_up {
             voter::orphan_file_discarded_by_rescue(old, &mut self.cx);
         }
-        self.announce_flip(is_built_locally);
+        self.announce_flip(false);
     }
 
-    /// Flips to a generation that was elected before this node was ready, now that its file is complete.
+    /// Flips to a generation that was elected before this node was ready, or reports to the election that waits.
     pub(super) fn on_next_file_complete(&mut self) {
-        let built = self.cx.file.next_file().is_some_and(|next| next.removed_oids.is_some());
+        let built = self.cx.file.next_file().is_some_and(NextGenerationFile::is_built_locally);
         if self.flip_if_elected_and_complete() {
             self.announce_flip(built);
+        } else {
+            self.role.report_position_if_fenced(&mut self.cx);
         }
     }
 

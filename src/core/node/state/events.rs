@@ -1,7 +1,6 @@
 //! Events, by which one handler of the core informs others. The router (`Core::deliver_events`) delivers them in the
 //! order in which they were emitted, before anything else happens.
 
-use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use crate::durus::TurnWait;
@@ -9,7 +8,7 @@ use crate::failover::controller::PromoteRequest;
 use crate::failover::election::VoterPositionReport;
 use crate::replication::wire::Position;
 use crate::shelf::Shelf;
-use crate::types::{Epoch, NodeId, Seq, Tip};
+use crate::types::{Epoch, NodeId, Seq};
 
 /// Something that has happened in one handler, and that other handlers must react to.
 #[derive(Serialize, Deserialize)]
@@ -30,9 +29,9 @@ pub enum Event {
     Cut(Seq),
     /// The disk has finished cutting back the file.
     CutDone,
-    /// A base is complete and has this node's own transactions after the cut: it replaces the current file.
-    Rebased(Box<RebasedFile>),
-    /// The next generation's file is complete. The generation was elected earlier.
+    /// A base that does not continue the current file replaces it.
+    Rebased(Box<Shelf>),
+    /// The next generation's file is complete, during an election or after that of its generation.
     NextComplete,
     /// Damaged blocks were repaired, or cannot be repaired.
     Repaired,
@@ -50,19 +49,6 @@ pub enum Event {
     NotRegistered(Epoch),
     /// On the master: others have waited for a client's turn.
     TurnAwaited(TurnWait),
-}
-
-/// The file that a rebase has produced, which replaces the current file.
-#[derive(Serialize, Deserialize)]
-pub struct RebasedFile {
-    pub shelf: Shelf,
-    pub durable_tip: Tip,
-    /// Objects that the pack has removed. None if the base was fetched, since a fetched base does not record them.
-    pub removed_oids: Option<RoaringTreemap>,
-    pub is_built_locally: bool,
-    /// The base continues the old file. If not, the old data was never part of the cluster's history: the file was
-    /// blank, or had another history.
-    pub continues_old_file: bool,
 }
 
 /// What other handlers need to know of this node's mastership.

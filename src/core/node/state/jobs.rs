@@ -32,6 +32,8 @@ pub enum GenerationJob {
     Mark,
     /// Builds or opens a new base, for a pack or a rebase.
     NewBase,
+    /// Appends to the next file what it lacks.
+    Rechain,
     /// Compares an unfinished base with its list of blocks, or opens a fetched one.
     BaseFetch,
     /// Opens an older file for other nodes.

@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::{
     acknowledged::*, cut_back::*, damage::*, follow::*, garbage::*, losses::*, marked::*,
-    past_chains::*, rechain::*, served::*, space::*, tasks::*, transfer::*,
+    past_chains::*, served::*, space::*, tasks::*, transfer::*,
 };
 use crate::durus::{
     CommitChecker, CommitContext, CommitRequest, CommitVerdict, FinalRefusal, OidPool,
@@ -53,6 +53,8 @@ pub struct LocalFile {
     is_cutting: bool,
     /// The next generation's file, which follows the current one during a pack.
     next_file: Option<NextGenerationFile>,
+    /// While this master marks: the oids that were stored or referred to after the mark's P, committed or not.
+    touched_oids: Option<RoaringTreemap>,
     /// Dead objects of the pack in progress, once this master has marked them: no commit may refer to them any more.
     dead_oids: Option<RoaringTreemap>,
     /// Unused oids that the restore in progress gives back to their objects, once this master has found them.
@@ -97,6 +99,7 @@ impl LocalFile {
             last_sync_marker: None,
             is_cutting: false,
             next_file: None,
+            touched_oids: None,
             dead_oids: None,
             revived_oids: None,
             old_shelves: BTreeMap::new(),
@@ -115,7 +118,8 @@ impl LocalFile {
         }
     }
 
-    getters!(as_ref next_file: NextGenerationFile, dead_oids: RoaringTreemap, unlinked_reason: String);
+    getters!(as_ref next_file: NextGenerationFile, unlinked_reason: String);
+    getters!(as_ref touched_oids: RoaringTreemap, dead_oids: RoaringTreemap);
     getters!(copy durable: Tip, committed: Seq, applied_epoch: Epoch, last_verified: (Seq, u64));
     getters!(copy is_cutting: bool, fetched_bytes: u64, received_repair_bytes: u64, free_disk_bytes: Option<u64>);
     getters!(copy capacity: Option<DiskCapacity>, last_mark: Option<KnownMark>);
@@ -183,7 +187,14 @@ impl LocalFile {
         self.free_disk_bytes = bytes;
     }
 
+    /// Begins to note what later transactions store or refer to.
+    pub fn watch_touched_oids(&mut self) {
+        self.touched_oids = Some(RoaringTreemap::new());
+    }
+
+    /// Ends that watch. From this very step on, commits that touch one of the `dead` objects are refused.
     pub fn set_dead_oids(&mut self, dead: Option<RoaringTreemap>) {
+        self.touched_oids = None;
         self.dead_oids = dead;
     }
 
@@ -319,9 +330,5 @@ impl LocalFile {
 
     pub fn begin_cut(&mut self) {
         self.is_cutting = true;
-    }
-
-    pub fn next_file_mut(&mut self) -> Option<&mut NextGenerationFile> {
-        self.next_file.as_mut()
     }
 }

@@ -54,7 +54,8 @@ pub struct Setup {
     /// A commit with more bytes of records than this is not sent to the same master twice, unless the master says that
     /// it does not have it: a second copy would only delay the first one.
     pub sent_again_bytes_max: u64,
-    /// Bytes of transactions that are re-chained for the next generation's file in one step.
+    /// The unit of re-chaining, in bytes: a node that waits for the switch collects this much for one write, and the
+    /// core's thread never handles more than 16 times as much.
     pub follow_bytes: u64,
     /// A data file of this many bytes gets a saved index. A shorter one is verified completely at each start.
     pub index_bytes_min: u64,

@@ -1,10 +1,10 @@
 //! This node's part in a pack.
 //!
-//! The master marks the objects that the root reaches at transaction P, and extends the mark up to a later transaction
-//! F, until nothing that was appended after F refers to a dead object. From then on it refuses commits that do, and
-//! seals (P, F) through Raft. Each node builds the new base when the Raft leader tells it to, and compares the hash
-//! with the agreed one. Then it writes new transactions to both files, until the new generation is elected. Any other
-//! election ends the pack without a result.
+//! The master marks the objects that the root reaches at transaction P. If necessary, it extends the mark up to a later
+//! transaction F, until nothing that was appended after F refers to a dead object. From then on it refuses commits that
+//! do, and seals (P, F) through Raft. Each node builds the new base when the Raft leader tells it to, and compares the
+//! hash with the agreed one. Then it writes new transactions to both files, until the new generation is elected. Any
+//! other election ends the pack without a result.
 
 mod mark;
 mod progress;
@@ -148,6 +148,12 @@ impl PackRun {
             is_marked == cx.file.dead_oids().is_some(),
             "dead objects are refused from the end of the mark to the end of the pack"
         );
+        let is_marking =
+            matches!(self.mark_state, MarkState::Watching { .. } | MarkState::Running { .. });
+        invariant!(
+            !is_marking || cx.control.restoring().is_some() || cx.file.touched_oids().is_some(),
+            "the master notes what commits touch while it marks"
+        );
         if let MarkState::Done { pack_seq, cut_seq, .. } = self.mark_state {
             invariant!(
                 pack_seq <= cut_seq && cut_seq <= cx.file.committed(),
@@ -162,7 +168,7 @@ impl PackRun {
             );
         }
         if let BuildState::Following { .. } = self.build_state {
-            let next = cx.file.next_file().map(|next| next.shelf.base_hash());
+            let next = cx.file.next_file().map(NextGenerationFile::base_hash);
             invariant!(
                 next.is_some() && next == self.own_base.map(|base| base.base_hash),
                 "the file that follows has this node's base"
@@ -257,7 +263,6 @@ impl PackRun {
             }
             Some(seal) => self.poll_build(&pack, seal, may_fetch, shared, cx),
         }
-        local_file::poll_rechain(cx);
     }
 
     // ---- the build ----
@@ -274,7 +279,7 @@ impl PackRun {
             self.drop_own_base_if_outvoted(pack, cx);
         }
         let next = cx.file.next_file();
-        let is_stuck = next.is_some_and(|next| next.is_rechain_stuck && !next.is_reported_ready);
+        let is_stuck = next.is_some_and(|next| next.is_stuck() && !next.is_reported_ready());
         if is_stuck && local_file::examination(cx).is_some() && !local_file::next_is_elected(cx) {
             return self.fail_build_for_damage(cx);
         }
@@ -298,7 +303,7 @@ impl PackRun {
                 }
             }
             BuildState::Making { .. } => self.propose_or_accept_base(pack, shared, cx),
-            BuildState::Following { .. } => self.propose_ready_if_complete(pack, cx),
+            BuildState::Following { .. } => self.propose_ready_if_keeping_up(pack, cx),
             BuildState::Failed(_) => {}
         }
     }
@@ -432,14 +437,15 @@ impl PackRun {
 
     fn begin_following(&mut self, next: NextGenerationFile, cx: &mut Context) {
         cx.file.set_next_file(next);
+        local_file::rechain_if_due(cx);
         self.start_phase(cx.now);
         self.build_state.enter(BuildState::Following { proposed: RetryTimer::default() });
     }
 
-    fn propose_ready_if_complete(&mut self, pack: &Pack, cx: &mut Context) {
+    fn propose_ready_if_keeping_up(&mut self, pack: &Pack, cx: &mut Context) {
         let BuildState::Following { proposed } = &mut self.build_state else { return };
         let is_due =
-            cx.file.next_complete().is_some() && proposed.take_if_due(PROPOSE_AGAIN_MS, cx.now);
+            local_file::next_keeps_up(cx) && proposed.take_if_due(PROPOSE_AGAIN_MS, cx.now);
         if !is_due || pack.ready.contains(&cx.setup.id) {
             return;
         }
@@ -456,6 +462,18 @@ impl PackRun {
 
     // ---- failures ----
 
+    /// The job that re-chained has failed, and its file is gone. After damage, the build begins again.
+    pub fn on_rechain_failed(&mut self, error: &JobError, is_damage: bool, cx: &mut Context) {
+        let why = format!("cannot copy the newest commits into the packed file: {error}");
+        slog::error!(cx.log, "pack: this node has lost its new file"; "why" => &why);
+        self.build_state.enter(if is_damage {
+            BuildState::Waiting
+        } else {
+            BuildState::Failed(why)
+        });
+        cx.request_heartbeat();
+    }
+
     /// Fails the build because the damage is too recent for this pack: it is in transactions that the pack needs whole,
     /// or was found after the index had forgotten the state at which the pack marked (P).
     fn fail_build_for_damage(&mut self, cx: &mut Context) {
@@ -470,7 +488,7 @@ impl PackRun {
         let has_promised =
             cx.control.pending_election().is_some() || cx.voter.promised() > cx.control.epoch();
         let is_reported =
-            cx.file.next_file().is_some_and(|next| next.is_reported_ready || has_promised);
+            cx.file.next_file().is_some_and(|next| next.is_reported_ready() || has_promised);
         if !self.is_writing_new_file() || is_reported {
             return false;
         }

@@ -24,17 +24,13 @@ use super::stage::Stage;
 use super::tail_fetch::{TailFetch, TailFetchEnd, TailFetchGoal, TailFetchInput};
 use crate::control::GenerationRecord;
 use crate::delays::REBASE_AGAIN_MS;
-use crate::node::state::{
-    Context, DiskTaskPurpose, Event, HandlerResult, JobDone, NextGenerationFile, RebasedFile,
-    local_file, rechain_onto,
-};
+use crate::node::state::{Context, Event, HandlerResult, JobDone, NextGenerationFile, local_file};
 use crate::pack::JobError;
 use crate::shelf::Shelf;
-use crate::storage::task::DiskTask;
-use crate::types::{Generation, NodeId, Now, Seq, Tip};
+use crate::types::{Generation, NodeId, Now, Seq};
 
 /// What this node is doing to reach the current generation. Read `begin_if_outdated` first, which chooses the method,
-/// then the three methods in the order of this enum, and last `rechain_tail_onto_base`.
+/// then the three methods in the order of this enum, and last `adopt_base`.
 #[derive(Default, Serialize, Deserialize)]
 enum RebaseStage {
     #[default]
@@ -213,7 +209,7 @@ impl Rebase {
             return;
         }
         if local_file::next_is_elected(cx) {
-            return continue_late_rechain(cx);
+            return self.flip_or_give_up_next_file(shared, cx);
         }
         local_file::remove_next_file(cx);
         if !self.make_room_for_rebase(written_bytes, &mut shared.old_files, cx) {
@@ -323,7 +319,7 @@ impl Rebase {
             BaseEvent::Built => self.compare_with_elected_base(record, shared, cx),
             BaseEvent::Open { shelf, removed_oids } => {
                 self.stage.enter(RebaseStage::Idle);
-                self.rechain_tail_onto_base(*shelf, record, Some(removed_oids), shared, cx);
+                self.adopt_base(*shelf, record, Some(removed_oids), shared, cx);
             }
             BaseEvent::Wrong { is_fault_of_disk } => {
                 shared.discarded_bases.on_wrong_base(record.number, cx);
@@ -396,7 +392,7 @@ impl Rebase {
         match end {
             BaseFetchEnd::Fetched(shelf) => {
                 self.stage.enter(RebaseStage::Idle);
-                self.rechain_tail_onto_base(*shelf, record, None, shared, cx);
+                self.adopt_base(*shelf, record, None, shared, cx);
             }
             BaseFetchEnd::Failed(attempt) => {
                 self.stage.enter(RebaseStage::Failed(attempt));
@@ -409,67 +405,57 @@ impl Rebase {
 
     // ---- the transactions after the cut ----
 
-    /// Re-chains this node's own transactions after the cut onto the new base. Then the flip follows.
-    fn rechain_tail_onto_base(
+    /// Lets the open base follow this node's file, so that it gets the transactions after the cut. Then the flip follows.
+    fn adopt_base(
         &mut self,
-        mut base: Shelf,
+        base: Shelf,
         record: GenerationRecord,
         removed: Option<RoaringTreemap>,
         shared: &mut Shared,
         cx: &mut Context,
     ) {
-        let durable_tip: Tip = base.tip();
-        let is_built_locally = removed.is_some();
         // A failed read does not mean that the file lacks the cut.
         let at_cut = match cx.file.shelf().tip_at(record.cut_seq) {
             Ok(at_cut) => at_cut,
             Err(error) => return self.on_own_file_unreadable(error.to_string(), shared, cx),
         };
-        let continues_old_file =
-            record.cut_seq > Seq(0) && at_cut.is_some_and(|tip| tip.chain == record.cut_chain);
-        if continues_old_file {
+        if record.cut_seq > Seq(0) && at_cut.is_some_and(|tip| tip.chain == record.cut_chain) {
             cx.file.raise_committed_seq(record.cut_seq);
-            let lacking = cx.file.tip().offset - at_cut.map_or(0, |tip| tip.offset);
-            let current = cx.control.generation();
-            let is_elected = current.is_some_and(|current| current.base_hash == record.base_hash);
-            let at_once = lacking <= local_file::rechain_at_once_bytes(cx) || mutant!(TailLeftOut);
-            if !at_once && is_elected && cx.file.next_file().is_none() {
-                // This takes several steps, as if the generation was built during the pack and was not ready at the
-                // switch.
-                cx.file.set_next_file(NextGenerationFile::new(base, removed, cx.now));
-                // The sessions must learn what is committed before the new file shows it.
-                return cx.emit(Event::Committed);
-            }
-            let tail = rechain_onto(cx.file.shelf(), &mut base, &mut None, u64::MAX, u64::MAX);
-            if base.tip().seq < cx.file.tip().seq {
-                // What was acknowledged must not be lost, so the old file stays current until all of it was read.
-                let why = format!("can't read our own file after seq {}", base.tip().seq);
-                return self.on_own_file_unreadable(why, shared, cx);
-            }
-            if let Some((tip, offset, blob)) = tail
-                && !mutant!(TailLeftOut)
-            {
-                let work = DiskTask::Append { file: base.file(), offset, bytes: blob };
-                let purpose = DiskTaskPurpose::AppendNext { generation: base.generation(), tip };
-                cx.queue_task(purpose, work);
-            }
-        } else {
-            // This node's data was never part of the cluster's history: its file is blank, or has another history
-            // before the cut.
-            let kept = cx.file.shelf().name().to_string();
-            // After a start, the committed position is unknown, and so is the amount that is lost.
-            if cx.file.committed() > cx.file.shelf().cut() {
-                local_file::record_lost_commits(cx.file.committed(), &kept, cx);
-            }
+            cx.file.set_next_file(NextGenerationFile::new(base, removed, cx.now));
+            // The sessions must learn what is committed before the new file shows it.
+            cx.emit(Event::Committed);
+            local_file::rechain_if_due(cx);
+            return self.flip_or_give_up_next_file(shared, cx);
         }
-        let rebased = RebasedFile {
-            shelf: base,
-            durable_tip,
-            removed_oids: removed,
-            is_built_locally,
-            continues_old_file,
-        };
-        cx.emit(Event::Rebased(Box::new(rebased)));
+        // This node's data was never part of the cluster's history: its file is blank, or has another history before
+        // the cut.
+        let kept = cx.file.shelf().name().to_string();
+        // After a start, the committed position is unknown, and so is the amount that is lost.
+        if cx.file.committed() > cx.file.shelf().cut() {
+            local_file::record_lost_commits(cx.file.committed(), &kept, cx);
+        }
+        cx.emit(Event::Rebased(Box::new(base)));
+    }
+
+    /// What was acknowledged must not be lost, so the old file stays current until all of it was read.
+    fn flip_or_give_up_next_file(&mut self, shared: &mut Shared, cx: &mut Context) {
+        if cx.file.next_complete().is_some() {
+            cx.emit(Event::NextComplete);
+        } else if cx.file.next_file().is_some_and(NextGenerationFile::is_stuck) {
+            local_file::remove_next_file(cx);
+            self.on_own_file_unreadable(
+                "can't read our own file after the cut".to_owned(),
+                shared,
+                cx,
+            );
+        }
+    }
+
+    /// The job that re-chained into an elected generation has failed, and its file is gone.
+    pub fn on_rechain_failed(&mut self, why: String, shared: &mut Shared, cx: &mut Context) {
+        if self.is_idle() {
+            self.on_own_file_unreadable(why, shared, cx);
+        }
     }
 
     // ---- failures ----
@@ -515,20 +501,6 @@ impl Rebase {
                 self.start_base_fetch(current, shared, cx);
             }
         }
-    }
-}
-
-/// Continues to re-chain into a generation that was elected before this node was ready. If the current file cannot
-/// be read, re-chaining makes no progress, and a normal rebase begins instead.
-fn continue_late_rechain(cx: &mut Context) {
-    let before = cx.file.next_file_progress();
-    let is_due = local_file::rechain_due_us(cx).is_some_and(|due| due <= cx.now.mono_us);
-    local_file::poll_rechain(cx);
-    if is_due && cx.file.next_file_progress() == before {
-        return local_file::remove_next_file(cx);
-    }
-    if cx.file.next_complete().is_some() {
-        cx.emit(Event::NextComplete);
     }
 }
 

@@ -97,7 +97,7 @@ impl Role {
         }
         // If the next generation's file follows the current one, both must have the last transactions when this node
         // reports.
-        local_file::rechain_at_once(cx);
+        local_file::rechain_if_due(cx);
         cx.queue_task(DiskTaskPurpose::Promise { epoch }, DiskTask::Promise { epoch });
         cx.request_heartbeat();
     }

@@ -62,9 +62,7 @@ pub fn cut_file_back(point: Tip, whose: &str, cx: &mut Context) {
         cx.file.durable = point;
     }
     cx.file.tip_synced_while_unlinked = None;
-    if let Some(next) = cx.file.next_file.take() {
-        local_file::remove_files(vec![next.shelf.name().to_string()], cx);
-    }
+    local_file::remove_next_file(cx);
     cx.emit(Event::Cut(point.seq));
     cx.file.is_cutting = true;
     let file = cx.file.shelf.file();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use packmaster_proto::admin::STALE_FILE;
 use serde::{Deserialize, Serialize};
 
-use super::LocalFile;
+use super::{LocalFile, NextGenerationFile};
 use crate::control::Refusal;
 use crate::node::state::{Context, local_file, members};
 use crate::pack::BaseBlockHashes;
@@ -146,7 +146,12 @@ pub fn servable_file_with_base<'a>(
         shelf.generation().0 == generation && shelf.base_hash().0[..] == *base_hash
     };
     // Nodes that do not have the state of a restore fetch its base before the election.
-    let next = cx.file.next_file.as_ref().map(|next| &next.shelf).filter(|next| next.is_restored());
+    let next = cx
+        .file
+        .next_file
+        .as_ref()
+        .and_then(NextGenerationFile::shelf)
+        .filter(|next| next.is_restored());
     [&cx.file.shelf].into_iter().chain(cx.file.old_shelves.values()).chain(next).find(is_wanted)
 }
 

@@ -11,7 +11,7 @@ use crate::delays::{DISK_STUCK_MS, NOTE_SYNCED_MS};
 use crate::failover::speed::RecentDuration;
 use crate::milestones::{self, Milestone};
 use crate::node::state::{Context, Event, speed};
-use crate::shelf::ParsedTx;
+use crate::shelf::{self, ParsedTx};
 use crate::storage::task::DiskTask;
 use crate::types::{Epoch, Generation, Now, Tip};
 
@@ -154,6 +154,15 @@ impl LocalFile {
     /// Appends a verified transaction to the current file in memory. `write_appended` then sends the bytes to the disk.
     pub fn append_in_memory(&mut self, tx: &ParsedTx, bytes: Bytes) {
         self.commit_checker.on_transaction_appended(tx, &bytes, &|oid| self.shelf.contains(oid));
+        if let Some(touched) = &mut self.touched_oids {
+            for record in &tx.records {
+                touched.insert(record.oid.0);
+                // Parsing has checked the record.
+                touched.extend(
+                    shelf::refs(record.record(&bytes)).into_iter().flatten().map(|oid| oid.0),
+                );
+            }
+        }
         self.shelf.append(tx, bytes);
         milestones::record_milestone(Milestone::Appended(tx.meta.commit_id, tx.meta.seq));
     }
@@ -183,10 +192,7 @@ impl LocalFile {
 
     pub fn on_next_file_append_durable(&mut self, generation: Generation, tip: Tip) {
         match &mut self.next_file {
-            Some(next) if next.shelf.generation() == generation => {
-                next.shelf.written_to(tip.offset);
-                next.durable_tip = tip;
-            }
+            Some(next) if next.generation() == generation => next.on_append_durable(tip),
             // The file has become the current one in the meantime.
             _ => self.on_append_durable(generation, tip),
         }

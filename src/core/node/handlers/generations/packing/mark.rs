@@ -1,4 +1,7 @@
 //! The master's part of a pack: it marks what the root reaches, and proposes the seal.
+//!
+//! From P on, the master notes the oids that each transaction stores or refers to. So it checks a mark against all later
+//! transactions without reading them, and begins to refuse the dead objects in the same step.
 
 use packmaster_proto::control::command::Kind as CommandKind;
 use packmaster_proto::control::{PackCancel, PackSeal, RestoreSeal};
@@ -13,9 +16,8 @@ use crate::node::state::local_file::settled_seq;
 use crate::node::state::{
     Context, GenerationJob, JobDone, MastershipInfo, consensus, jobs, local_file,
 };
-use crate::pack::{Job, JobError, JobOutcome, MarkJob, MarkResult};
+use crate::pack::{Chase, Job, JobError, JobOutcome, MarkJob, MarkResult};
 use crate::replication::wire;
-use crate::shelf;
 use crate::types::{Generation, Seq};
 
 /// The stages of the mark. Read `poll_mark`, `seal_or_extend_mark` and `propose_seal`, in this order.
@@ -23,14 +25,12 @@ use crate::types::{Generation, Seq};
 pub(super) enum MarkState {
     #[default]
     No,
-    Running {
-        job: u64,
-        extension_count: u32,
-    },
+    /// The master notes what is stored or referred to after `pack_seq`, and waits until that is committed.
+    Watching { pack_seq: Seq },
+    /// `garbage_bytes`: the garbage that the index had counted when the job began.
+    Running { job: u64, garbage_bytes: u64, extension: Option<Extension> },
     /// The pack is to be cancelled. If it still exists after a while, the mark is tried again.
-    Failed {
-        retry_timer: RetryTimer,
-    },
+    Failed { retry_timer: RetryTimer },
     /// From now on commits that refer to dead objects are refused.
     Done {
         pack_seq: Seq,
@@ -43,21 +43,38 @@ pub(super) enum MarkState {
 
 impl Stage for MarkState {
     fn may_become(&self, next: &MarkState) -> bool {
-        use MarkState::{Done, Failed, No, Running};
+        use MarkState::{Done, Failed, No, Running, Watching};
         matches!(
             (self, next),
-            (No, Running { .. } | Done { .. }) | (Running { .. }, _) | (Failed { .. }, No)
+            (No, Watching { .. } | Running { .. } | Done { .. })
+                | (Watching { .. }, No | Running { .. })
+                | (Running { .. }, No | Running { .. } | Failed { .. } | Done { .. })
+                | (Failed { .. }, No)
         )
+    }
+}
+
+/// A round of the mark after the first, which reads the file between these two offsets.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) struct Extension {
+    count: u32,
+    from_offset: u64,
+    to_offset: u64,
+    chase: Chase,
+}
+
+impl Extension {
+    pub(super) fn tail_bytes(&self) -> u64 {
+        self.to_offset - self.from_offset
     }
 }
 
 /// After this many extensions of the mark the pack is cancelled: clients relink objects faster than it can follow.
 const MARK_EXTENSIONS_MAX: u32 = 50;
 
-/// If more transactions or bytes than this were appended after the mark, the mark is extended again before they are
-/// checked.
-const UNMARKED_TRANSACTIONS_MAX: u64 = 2000;
-const UNMARKED_BYTES_MAX: u64 = 4 << 20;
+/// A mark that needs no extension still gets one if that keeps this much garbage out of the new file, and at least a
+/// quarter of the new base.
+const EXTENSION_GAIN_BYTES_MIN: u64 = 4 << 20;
 
 /// The greatest number of bytes that the offset map uses for each object.
 const OFFSET_MAP_SLOT_BYTES: u64 = 8;
@@ -79,19 +96,15 @@ impl PackRun {
                 let source = restore::current_restore_source(cx).unwrap_or_default();
                 self.begin_restore_mark(&source, cx);
             }
-            MarkState::No if local_file::is_damage_unassessed(cx) => {}
-            MarkState::No
-                if local_file::first_suspect_offset(cx).is_some()
-                    && local_file::damage_map_at(settled_seq(cx), cx).is_none() => {}
-            MarkState::No => {
-                let mark = MarkJob::new(cx.file.shelf().name().to_string(), settled_seq(cx));
-                let mark = mark.skipping_damage(local_file::damage_map_at(settled_seq(cx), cx));
-                let job = jobs::start_job(GenerationJob::Mark, Job::Mark(mark), cx);
-                slog::info!(cx.log, "pack: marking"; "generation" => pack.generation.0, "at" => settled_seq(cx).0);
-                self.start_phase(cx.now);
-                self.mark_state.enter(MarkState::Running { job, extension_count: 0 });
-                cx.request_heartbeat();
+            MarkState::No if can_mark_at(cx.file.tip().seq, cx) => {
+                let pack_seq =
+                    if !mutant!(MarkedBeforeWatch) { cx.file.tip().seq } else { settled_seq(cx) };
+                cx.file.watch_touched_oids();
+                self.mark_state.enter(MarkState::Watching { pack_seq });
+                self.start_mark_if_settled(pack, pack_seq, cx);
             }
+            MarkState::Watching { pack_seq } => self.start_mark_if_settled(pack, *pack_seq, cx),
+            MarkState::Running { extension: Some(_), .. } => self.note_gap_of_extension(cx),
             MarkState::Failed { retry_timer: proposed } if is_proposal_due(*proposed, cx) => {
                 self.mark_state.enter(MarkState::No);
             }
@@ -102,8 +115,45 @@ impl PackRun {
         }
     }
 
+    fn start_mark_if_settled(&mut self, pack: &Pack, pack_seq: Seq, cx: &mut Context) {
+        if !can_mark_at(pack_seq, cx) {
+            self.mark_state.enter(MarkState::No);
+        } else if settled_seq(cx) >= pack_seq {
+            let mark = MarkJob::new(cx.file.shelf().name().to_string(), pack_seq);
+            self.start_mark_job(
+                mark.skipping_damage(local_file::damage_map_at(pack_seq, cx)),
+                None,
+                cx,
+            );
+            slog::info!(cx.log, "pack: marking"; "generation" => pack.generation.0, "at" => pack_seq.0);
+            self.start_phase(cx.now);
+            cx.request_heartbeat();
+        }
+    }
+
+    fn start_mark_job(&mut self, mark: MarkJob, extension: Option<Extension>, cx: &mut Context) {
+        let job = jobs::start_job(GenerationJob::Mark, Job::Mark(mark), cx);
+        let garbage_bytes = cx.file.shelf().garbage_bytes();
+        self.job_progress = Default::default();
+        self.mark_state.enter(MarkState::Running { job, garbage_bytes, extension });
+    }
+
+    fn note_gap_of_extension(&mut self, cx: &Context) {
+        if let MarkState::Running { extension: Some(extension), .. } = &mut self.mark_state {
+            let read_offset = (extension.from_offset + self.job_progress.processed_bytes)
+                .min(extension.to_offset);
+            extension.chase.note_gap(cx.file.tip().offset.saturating_sub(read_offset), cx.now);
+        }
+    }
+
+    /// The job of an extension that has failed to gain on the clients.
+    pub fn losing_mark_job(&self) -> Option<u64> {
+        let MarkState::Running { job, extension, .. } = self.mark_state else { return None };
+        extension?.chase.is_losing().then_some(job)
+    }
+
     pub fn on_mark_job_done(&mut self, done: JobDone, cx: &mut Context) {
-        let MarkState::Running { extension_count, .. } = self.mark_state else { return };
+        let MarkState::Running { garbage_bytes, extension, .. } = self.mark_state else { return };
         cx.request_heartbeat();
         if let Some(source) = restore::current_restore_source(cx) {
             let marked =
@@ -112,7 +162,9 @@ impl PackRun {
             return cx.drop_on_other_thread(marked);
         }
         match done.result {
-            Ok(JobOutcome::Marked(marked)) => self.seal_or_extend_mark(marked, extension_count, cx),
+            Ok(JobOutcome::Marked(marked)) => {
+                self.seal_or_extend_mark(marked, garbage_bytes, extension, cx)
+            }
             Err(error) if !done.has_hit_damaged_block => {
                 self.mark_state.enter(MarkState::Failed { retry_timer: RetryTimer::since(cx.now) });
                 let advice = match error {
@@ -130,10 +182,20 @@ impl PackRun {
         }
     }
 
-    fn seal_or_extend_mark(&mut self, mut marked: MarkResult, extensions: u32, cx: &mut Context) {
-        if is_mark_near_tip(&marked, cx)
-            && (tail_avoids_dead_objects(&marked, cx) || mutant!(MarkNotRechecked))
-        {
+    /// `garbage_bytes` and `last` are those of the round that has ended.
+    fn seal_or_extend_mark(
+        &mut self,
+        mut marked: MarkResult,
+        garbage_bytes: u64,
+        last: Option<Extension>,
+        cx: &mut Context,
+    ) {
+        let avoids_dead =
+            cx.file.touched_oids().is_some_and(|touched| touched.is_disjoint(&marked.dead));
+        let has_rounds_left = last.is_none_or(|last| last.count < MARK_EXTENSIONS_MAX);
+        let is_extended_anyway =
+            has_rounds_left && does_extension_pay(&marked, garbage_bytes, last, cx);
+        if (avoids_dead || mutant!(MarkNotRechecked)) && !is_extended_anyway {
             slog::info!(cx.log, "pack: marked"; "p" => marked.p.0, "f" => marked.f.0, "kept" => marked.kept.len(),
                 "dead" => marked.dead.len(), "took_ms" => cx.now.since_ms(self.phase_started_at));
             cx.file.set_dead_oids(Some(std::mem::take(&mut marked.dead)));
@@ -147,15 +209,31 @@ impl PackRun {
             });
             cx.drop_on_other_thread(marked);
             self.propose_seal(cx);
-        } else if extensions >= MARK_EXTENSIONS_MAX {
+        } else if has_rounds_left {
+            self.extend_mark(marked, last, cx);
+        } else {
             self.mark_state.enter(MarkState::No);
             cx.drop_on_other_thread(marked);
-            self.propose_pack_cancel("clients change objects faster than the mark can follow", cx);
-        } else {
-            let mark = MarkJob::extend(cx.file.shelf().name().to_string(), marked, settled_seq(cx));
-            let job = jobs::start_job(GenerationJob::Mark, Job::Mark(mark), cx);
-            self.mark_state.enter(MarkState::Running { job, extension_count: extensions + 1 });
+            self.propose_pack_cancel(
+                "clients link garbage again faster than the mark can follow",
+                cx,
+            );
         }
+    }
+
+    fn extend_mark(&mut self, marked: MarkResult, last: Option<Extension>, cx: &mut Context) {
+        let cut_seq = settled_seq(cx);
+        let end_of = |seq| cx.file.shelf().end_of(seq).unwrap_or(0);
+        let (from_offset, to_offset) = (end_of(marked.f), end_of(cut_seq));
+        let mut chase = last.map_or(Chase::new(cx.now), |last| last.chase);
+        if last.is_some() {
+            chase.end_pass(cx.settings.rate, cx.now);
+        }
+        let gap = chase.begin_pass(cx.file.tip().offset - from_offset, cx.now);
+        let mark =
+            MarkJob::extend(cx.file.shelf().name().to_string(), marked, cut_seq).chasing(gap);
+        let count = last.map_or(1, |last| last.count + 1);
+        self.start_mark_job(mark, Some(Extension { count, from_offset, to_offset, chase }), cx);
     }
 
     /// Whether the agreed seal was not made by this master. From the F of its own mark on, a master refuses commits
@@ -231,37 +309,24 @@ impl PackRun {
     }
 }
 
-/// Whether so little was appended after F that it can be read in one step.
-fn is_mark_near_tip(marked: &MarkResult, cx: &Context) -> bool {
-    let tip = cx.file.tip();
-    let f = marked.f;
-    let bytes = cx.file.shelf().end_of(f).map_or(u64::MAX, |end| tip.offset - end);
-    // A single transaction may have any length. Otherwise a mark could never catch up with a series of long ones.
-    let is_little = tip.seq.0 - f.0 <= UNMARKED_TRANSACTIONS_MAX && bytes <= UNMARKED_BYTES_MAX;
-    is_little || tip.seq <= f.next()
+/// Whether a mark at this transaction can get past all damage that is known.
+fn can_mark_at(pack_seq: Seq, cx: &Context) -> bool {
+    local_file::first_suspect_offset(cx).is_none()
+        || (!local_file::is_damage_unassessed(cx)
+            && local_file::damage_map_at(pack_seq, cx).is_some())
 }
 
-/// Whether nothing that was appended after F, committed or not, stores a dead object or refers to one.
-fn tail_avoids_dead_objects(marked: &MarkResult, cx: &Context) -> bool {
-    let Ok(Some(mut at)) = cx.file.shelf().tip_at(marked.f) else { return false };
-    let end = cx.file.tip().offset;
-    while at.offset < end {
-        let Ok(data) = cx.file.shelf().read_range(at.offset, 1 << 20) else { return false };
-        for tx in shelf::split_transactions(&data) {
-            let Some(tx) = tx.ok().filter(|tx| avoids_dead_objects(tx, &marked.dead)) else {
-                return false;
-            };
-            at.offset += tx.len() as u64;
-        }
-    }
-    true
-}
-
-fn avoids_dead_objects(tx: &[u8], dead: &RoaringTreemap) -> bool {
-    let Ok(parsed) = shelf::parse(tx) else { return false };
-    parsed.records.iter().all(|record| {
-        !dead.contains(record.oid.0)
-            && shelf::refs(record.record(tx))
-                .is_ok_and(|mut refs| refs.all(|oid| !dead.contains(oid.0)))
-    })
+/// Whether clients have replaced so much during the last round that the new file should not get all of it. The rounds
+/// must shrink quickly, since an extension costs every node a second walk.
+fn does_extension_pay(
+    marked: &MarkResult,
+    garbage_bytes_before: u64,
+    last: Option<Extension>,
+    cx: &Context,
+) -> bool {
+    let shelf = cx.file.shelf();
+    let tail_bytes = shelf.tip().offset - shelf.end_of(marked.f).unwrap_or(0);
+    let replaced_bytes = shelf.garbage_bytes().saturating_sub(garbage_bytes_before);
+    replaced_bytes >= EXTENSION_GAIN_BYTES_MIN.max(marked.kept_bytes / 4)
+        && last.is_none_or(|last| tail_bytes <= last.tail_bytes() / 2)
 }

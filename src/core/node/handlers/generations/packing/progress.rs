@@ -8,14 +8,14 @@ use crate::control::PackObstacle;
 use crate::node::handlers::generations::base_fetch::BaseFetch;
 use crate::node::handlers::generations::new_base::NewBase;
 use crate::node::handlers::generations::shared::Shared;
-use crate::node::state::{Context, local_file};
+use crate::node::state::{Context, NextGenerationFile, local_file};
 use crate::replication::wire;
 
 /// The progress of a job: an estimate in permille, and the bytes that it has read and written.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub struct PackJobProgress {
     permille: u32,
-    processed_bytes: u64,
+    pub(super) processed_bytes: u64,
 }
 
 fn is_own_base_disputed(cx: &Context) -> bool {
@@ -32,11 +32,9 @@ impl PackRun {
     /// The progress of the pack, for this node's heartbeats. None if there is no pack.
     pub fn progress(&self, shared: &Shared, cx: &Context) -> Option<PackProgress> {
         let (id, generation) = self.pack_and_generation?;
-        let is_ready =
-            || cx.file.next_complete().is_some() || local_file::is_rechaining_in_batches(cx);
         let phase = match (&self.mark_state, &self.build_state) {
             (_, BuildState::Failed(why)) => PackObstacle::Failed(why).to_string(),
-            (_, BuildState::Following { .. }) if is_ready() => "ready".into(),
+            (_, BuildState::Following { .. }) if local_file::next_keeps_up(cx) => "ready".into(),
             (_, BuildState::Following { .. }) => "rechain".into(),
             (_, BuildState::Making { base, .. })
                 if base.built().is_some() && is_own_base_disputed(cx) =>
@@ -45,7 +43,7 @@ impl PackRun {
             }
             (_, BuildState::Making { base, .. }) if base.is_building() => "build".into(),
             (_, BuildState::Making { .. }) => "verify".into(),
-            (MarkState::Running { .. }, _) => "mark".into(),
+            (MarkState::Watching { .. } | MarkState::Running { .. }, _) => "mark".into(),
             _ if self.restore_fetch().is_some_and(BaseFetch::is_downloading) => "fetch".into(),
             _ if let Some(why) = self.restore.why_cannot_build() => {
                 PackObstacle::LacksState(why).to_string()
@@ -62,7 +60,7 @@ impl PackRun {
         let bytes_per_s = u128::from(done) * 1_000_000 / u128::from(ran_us);
         let base_hash = match self.new_base().and_then(NewBase::built) {
             Some((built, _)) => Some(built.base_hash),
-            None => cx.file.next_file().map(|next| next.shelf.base_hash()),
+            None => cx.file.next_file().map(NextGenerationFile::base_hash),
         };
         Some(PackProgress {
             pack: id.0,
@@ -93,10 +91,7 @@ impl PackRun {
             return (moved, if permille == 0 { 0 } else { total });
         }
         let BuildState::Following { .. } = self.build_state else { return (0, 0) };
-        let Some(next) = cx.file.next_file() else { return (0, 0) };
-        let done = next.shelf.tip().offset - next.shelf.base_end();
-        let here = cx.file.shelf().end_of(next.shelf.tip().seq).unwrap_or(cx.file.tip().offset);
-        (done, done + (cx.file.tip().offset - here))
+        cx.file.rechained_and_total_bytes().unwrap_or_default()
     }
 
     /// About how many bytes the running job reads and writes. A mark reads the file, and then what is kept. A build
@@ -110,59 +105,13 @@ impl PackRun {
                     cx.control.pack()?.mark_result.as_ref().filter(|seal| seal.file_bytes != 0)?;
                 Some(seal.file_bytes + 4 * seal.kept_bytes)
             }
+            (MarkState::Running { extension: Some(extension), .. }, _) => {
+                Some(extension.tail_bytes())
+            }
             (MarkState::Running { .. }, BuildState::Waiting) => {
                 Some(2 * file - shared.garbage.bytes(cx))
             }
             _ => None,
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use super::*;
-    use crate::delays::RetryTimer;
-    use crate::node::Core;
-    use crate::node::state::NextGenerationFile;
-    use crate::node::testing::first_of_three;
-    use crate::shelf::Shelf;
-    use crate::shelf::testing::commit;
-    use crate::storage::mem::MemDisk;
-    use crate::storage::task::FIRST;
-    use crate::types::{Generation, Now, PackId};
-
-    const NOW: Now = Now { mono_us: 1, wall_us: 1 };
-
-    /// Regression: the progress of re-chaining showed 100 % from the first byte on.
-    #[test]
-    fn the_progress_of_re_chaining_is_reported() {
-        let disk = Arc::new(MemDisk::default());
-        let mut shelf = Shelf::create(&*disk, FIRST).unwrap();
-        for _ in 0..10 {
-            commit(&mut shelf, &[(0, b"some data", &[])]);
-        }
-        let mut core = first_of_three(disk, NOW);
-        let next = Shelf::create(&MemDisk::new(), FIRST).unwrap();
-        let (durable_tip, removed) = (next.tip(), Default::default());
-        core.cx.file.set_next_file(NextGenerationFile {
-            durable_tip,
-            ..NextGenerationFile::new(next, Some(removed), NOW)
-        });
-        core.generations.pack.pack_and_generation = Some((PackId(7), Generation(2)));
-        core.generations.pack.build_state =
-            BuildState::Following { proposed: RetryTimer::default() };
-        let told = |core: &Core| {
-            let told = core.generations.pack.progress(&core.generations.shared, &core.cx).unwrap();
-            (told.phase, told.permille)
-        };
-        assert_eq!(told(&core), ("rechain".into(), 0));
-        let tail = core.cx.file.bytes_after_base();
-        local_file::rechain_into_next_file(tail * 3 / 10, &mut core.cx);
-        let (phase, permille) = told(&core);
-        assert!(phase == "rechain" && (300..=400).contains(&permille), "{phase}: {permille}");
-        local_file::rechain_into_next_file(u64::MAX, &mut core.cx);
-        assert_eq!(told(&core), ("ready".into(), 1000));
     }
 }

@@ -10,23 +10,23 @@ use crate::node::state::local_file;
 use crate::node::testing::{
     asked_for, carry_out, decide, elect_second, first_of_three, make_open_master, own_generation,
 };
-use crate::node::{Action, Core, Input};
+use crate::node::{Action, Core};
 use crate::pack::{BuildBaseJob, Job, JobError, JobOutcome};
 use crate::shelf::Shelf;
 use crate::shelf::testing::commit;
 use crate::storage::Disk;
 use crate::storage::mem::MemDisk;
-use crate::storage::task::FIRST;
+use crate::storage::task::{DiskTask, FIRST};
 use crate::types::{Chain, Epoch};
 
-/// Bytes that one step re-chains here. A promise makes 16 steps at once.
-const STEP: u64 = 64;
+/// Bytes that the core re-chains at most here.
+const CORE_BYTES: u64 = 16 * 64;
 
 fn at(ms: u64) -> Now {
     Now { mono_us: 1 + ms * 1000, wall_us: 1 }
 }
 
-/// Node 1, which has built generation 2, and has re-chained little of what came after the cut.
+/// Node 1, which has built generation 2, and has re-chained nothing of what came after the cut.
 fn re_chaining() -> Core {
     let disk = Arc::new(MemDisk::default());
     let mut shelf = Shelf::create(&*disk, FIRST).unwrap();
@@ -42,30 +42,88 @@ fn re_chaining() -> Core {
     let name = file_name(Generation(2), built.base_hash);
     disk.rename("built", &name).unwrap();
     let shelf = Shelf::open(&*disk, &name).unwrap().shelf;
-    let (durable_tip, removed) = (shelf.tip(), RoaringTreemap::new());
-    core.cx.file.set_next_file(NextGenerationFile {
-        durable_tip,
-        ..NextGenerationFile::new(shelf, Some(removed), at(0))
-    });
+    core.cx.file.set_next_file(NextGenerationFile::new(shelf, Some(RoaringTreemap::new()), at(0)));
     core.generations.pack.pack_and_generation = Some((PackId(7), Generation(2)));
     core.generations.pack.build_state = BuildState::Following { proposed: RetryTimer::default() };
     core
 }
 
-fn followed(core: &Core) -> u64 {
-    let next = &core.cx.file.next_file().unwrap().shelf;
-    next.tip().offset - next.base_end()
+fn base_hash_of_next(core: &Core) -> Chain {
+    core.cx.file.next_file().unwrap().base_hash()
 }
 
-/// Regression: before a promise was made, everything that the next file lacked was re-chained, perhaps gigabytes.
-/// The core did nothing else in that time, so clients waited.
+/// Carries out the disk tasks and the passes that the node has asked for. Returns how many passes there were, and how
+/// many bytes the core has queued for the next file.
+fn run_passes(core: &mut Core, ms: u64) -> (usize, u64) {
+    let (mut passes, mut bytes) = (0, 0);
+    let mut out = asked_for(core);
+    while !out.is_empty() {
+        for action in std::mem::take(&mut out) {
+            match action {
+                Action::Job { job, work }
+                    if core
+                        .cx
+                        .file
+                        .next_file()
+                        .is_some_and(|next| next.running_job() == Some(job)) =>
+                {
+                    passes += 1;
+                    let result = work.run(&*core.cx.setup.disk);
+                    core.on_job_done(job, result);
+                    out.extend(asked_for(core));
+                }
+                Action::Disk { work: DiskTask::Append { bytes: ref queued, .. }, .. } => {
+                    bytes += queued.len() as u64;
+                    out.extend(carry_out(core, at(ms), vec![action]));
+                }
+                _ => {}
+            }
+        }
+    }
+    (passes, bytes)
+}
+
+fn commit_durably(core: &mut Core, data: &[u8]) {
+    let seq = commit(core.cx.file.shelf_mut(), &[(0, data, &[])]);
+    core.cx.file.set_durable(core.cx.file.tip());
+    core.cx.file.set_committed(seq);
+}
+
 #[test]
-fn a_promise_re_chains_only_a_bounded_part_if_the_node_was_not_ready() {
+fn a_job_re_chains_the_bulk_and_the_core_the_rest() {
     let mut core = re_chaining();
+    local_file::poll_rechain(&mut core.cx);
+    let progress = |core: &Core| {
+        let progress = core.generations.pack.progress(&core.generations.shared, &core.cx).unwrap();
+        (progress.phase, progress.permille)
+    };
+    assert_eq!(progress(&core), ("rechain".into(), 0));
+    let job = core.cx.file.next_file().unwrap().running_job().unwrap();
+    let (_, total) = core.cx.file.rechained_and_total_bytes().unwrap();
+    core.cx.file.on_pass_progress(job, total);
+    assert_eq!(progress(&core), ("rechain".into(), 500), "each byte is read and written");
+    commit_durably(&mut core, b"during the pass");
+    let (passes, core_bytes) = run_passes(&mut core, 0);
+    assert!(passes == 1 && (1..CORE_BYTES).contains(&core_bytes), "{passes}, {core_bytes}");
+    assert_eq!(progress(&core), ("ready".into(), 1000));
+}
+
+#[test]
+fn a_job_reads_nothing_uncommitted_until_the_node_has_promised() {
+    let mut core = re_chaining();
+    local_file::poll_rechain(&mut core.cx);
+    run_passes(&mut core, 0);
+    core.cx.file.mark_next_file_reported_ready();
+    commit(core.cx.file.shelf_mut(), &[(0, &[7; 5 * CORE_BYTES as usize], &[])]);
+    core.cx.file.set_durable(core.cx.file.tip());
+    local_file::poll_rechain(&mut core.cx);
+    assert_eq!(run_passes(&mut core, 0), (0, 0));
+    // The switch began because enough nodes had reported that they are ready. So none of them may report otherwise.
     core.role.promise_epoch(Epoch(5), &mut core.cx);
-    let done = followed(&core);
-    assert!((16 * STEP..20 * STEP).contains(&done), "{done} bytes");
-    assert!(core.cx.file.next_complete().is_none());
+    assert!(core.cx.file.is_next_file_catching_up());
+    assert_eq!(core.urgent_jobs().len(), 1);
+    assert_eq!(run_passes(&mut core, 0), (1, 0));
+    assert!(core.cx.file.next_complete().is_some());
 }
 
 /// (Regression: the node forgot how far it had come, and built the base again.)
@@ -76,25 +134,16 @@ fn a_late_rename_of_another_base_changes_nothing() {
     assert!(matches!(core.generations.pack.build_state, BuildState::Following { .. }));
 }
 
-/// The switch began because enough nodes had reported that they are ready. So none of them may report otherwise.
-#[test]
-fn a_node_that_has_reported_ready_is_complete_when_it_promises() {
-    let mut core = re_chaining();
-    core.cx.file.next_file_mut().unwrap().is_reported_ready = true;
-    core.role.promise_epoch(Epoch(5), &mut core.cx);
-    assert!(core.cx.file.next_complete().is_some());
-}
-
 /// Otherwise every commit would wait for the syncs of two files, for as long as the other nodes build.
 #[test]
 fn a_node_that_waits_for_the_others_follows_in_batches_until_it_promises() {
     let mut core = re_chaining();
-    let base_hash = core.cx.file.next_file().unwrap().shelf.base_hash();
+    let base_hash = base_hash_of_next(&core);
     let first = own_generation(&core);
     elect_second(&mut core, 5, first);
     core.cx.setup.follow_bytes = 4096;
-    local_file::rechain_into_next_file(u64::MAX, &mut core.cx);
-    core.cx.file.next_file_mut().unwrap().is_reported_ready = true;
+    local_file::poll_rechain(&mut core.cx);
+    core.cx.file.mark_next_file_reported_ready();
     let is_complete_at = |core: &mut Core, ms| {
         core.cx.now = at(ms);
         local_file::poll_rechain(&mut core.cx);
@@ -112,25 +161,17 @@ fn a_node_that_waits_for_the_others_follows_in_batches_until_it_promises() {
     commit(core.cx.file.shelf_mut(), &[(0, b"the last one", &[])]);
     assert!(!is_complete_at(&mut core, batch_ms));
     core.role.promise_epoch(Epoch(6), &mut core.cx);
-    assert!(
-        core.cx.file.next_complete().is_some() && !local_file::is_rechaining_in_batches(&core.cx)
-    );
+    assert!(core.cx.file.next_complete().is_some());
 }
 
 /// Its file is as good as the others', only late. Once it was removed and built again.
 #[test]
 fn a_node_that_is_late_for_the_switch_continues_and_flips() {
     let mut core = re_chaining();
-    let base_hash = core.cx.file.next_file().unwrap().shelf.base_hash();
+    let base_hash = base_hash_of_next(&core);
     let tip = core.cx.file.tip().seq;
     is_late(&mut core);
-    let mut ms = 0;
-    while core.cx.file.generation() == Generation(1) {
-        assert!(ms < 1000, "{} bytes in {ms} ms", followed(&core));
-        ms += 2;
-        assert!(!builds(&mut core, ms), "again");
-    }
-    assert!(ms > 20, "at once");
+    assert_eq!(run_passes(&mut core, 0), (1, 0));
     assert_eq!((core.cx.file.tip().seq, core.cx.file.base_hash()), (tip, base_hash));
     assert!(local_file::has_elected_file(&core.cx) && core.cx.file.next_file().is_none());
 }
@@ -142,17 +183,14 @@ fn a_late_node_that_cannot_read_its_own_file_rebases() {
     let bad = core.cx.file.shelf().tip_at(Seq(50)).unwrap().unwrap();
     core.cx.file.shelf().file().write_at(bad.offset + 40, &[0xff; 8]).unwrap();
     is_late(&mut core);
-    let mut ms = 0;
-    while !builds(&mut core, ms) {
-        assert!(ms < 1000, "{} bytes in {ms} ms", followed(&core));
-        ms += 2;
-    }
-    assert!(core.cx.file.next_file().is_none());
+    run_passes(&mut core, 0);
+    assert!(core.cx.file.next_file().is_none() && core.generations.is_rebasing());
+    assert_eq!(core.cx.file.generation(), Generation(1));
 }
 
 /// The new generation is elected while this node lacks too much of it.
 fn is_late(core: &mut Core) {
-    let base_hash = core.cx.file.next_file().unwrap().shelf.base_hash();
+    let base_hash = base_hash_of_next(core);
     let first = own_generation(core);
     elect_second(core, 5, first);
     core.act_on_election_phase(None);
@@ -160,16 +198,6 @@ fn is_late(core: &mut Core) {
     core.act_on_election_phase(Some(Epoch(5)));
     core.generations.on_pack_changed(&mut core.cx);
     assert_eq!(core.cx.file.generation(), Generation(1));
-    let out = asked_for(core);
-    carry_out(core, at(0), out);
-}
-
-/// Makes a step at this time. Returns whether the node starts to build.
-fn builds(core: &mut Core, ms: u64) -> bool {
-    let mut out = Vec::new();
-    core.step(at(ms), Input::Tick, &mut out);
-    let rest = carry_out(core, at(ms), out);
-    rest.iter().any(|action| matches!(action, Action::Job { work: Job::Build(_), .. }))
 }
 
 /// Applies all decisions of a pack, up to the election of the new generation.

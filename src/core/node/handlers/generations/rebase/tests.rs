@@ -9,7 +9,7 @@ use packmaster_proto::replication::{ClientReply, ClientRequest, RegisterReply};
 
 use super::*;
 use crate::node::handlers::generations::names::{file_name, temporary_base_name};
-use crate::node::state::local_file;
+use crate::node::state::{DiskTaskPurpose, local_file};
 use crate::node::testing::{asked_for, carry_out, elect_second, first_of, first_of_three, says};
 use crate::node::{Action, Core, Input};
 use crate::pack::{BuildBaseJob, FinishedBase, Job, JobOutcome};
@@ -17,9 +17,9 @@ use crate::replication::wire;
 use crate::shelf::testing::commit;
 use crate::storage::layer::{DiskLayer, FileLayer};
 use crate::storage::mem::MemDisk;
-use crate::storage::task::{DiskTaskResult, FIRST};
+use crate::storage::task::{DiskTask, DiskTaskResult, FIRST};
 use crate::storage::{Disk, DiskError, DiskFile};
-use crate::types::{Chain, ConnId, Epoch};
+use crate::types::{Chain, ConnId, Epoch, Tip};
 
 /// A disk whose reads can be made to fail.
 #[derive(Clone, Default)]
@@ -63,13 +63,7 @@ impl FileLayer for FlakyFile {
 
 fn rechain_tail(core: &mut Core, base: Shelf, record: GenerationRecord) {
     let generations = &mut core.generations;
-    generations.rebase.rechain_tail_onto_base(
-        base,
-        record,
-        None,
-        &mut generations.shared,
-        &mut core.cx,
-    );
+    generations.rebase.adopt_base(base, record, None, &mut generations.shared, &mut core.cx);
 }
 
 fn node(disk: &Flaky) -> Core {
