@@ -22,7 +22,7 @@ mod maintenance;
 mod members;
 mod packs;
 mod processes;
-mod progress;
+pub(crate) mod progress;
 mod promote;
 mod recovered;
 pub(crate) mod silence;

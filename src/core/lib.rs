@@ -39,4 +39,4 @@ pub mod types;
 pub mod versions;
 pub mod work;
 
-pub use policy::disk_space;
+pub use policy::{disk_space, gain};

@@ -7,6 +7,7 @@ pub mod commit_space;
 pub mod disk_space;
 pub mod eligible;
 pub mod failed_packs;
+pub mod gain;
 pub mod keep;
 pub mod links;
 pub mod low_space;

@@ -36,6 +36,7 @@ use crate::tools::{
 mod archiving;
 mod changes;
 mod follow;
+mod gain;
 mod lag;
 mod local;
 pub(crate) mod nodes;
@@ -259,7 +260,8 @@ fn advise_rebase(why: &str) -> NextStep {
 fn build_replica_and_archiver(args: &Args) -> anyhow::Result<(Replica, Option<Archiver>)> {
     validate_arguments(args)?;
     let (dir, name) = split_dir_and_name(&args.dest)?;
-    let progress = if args.follow { Box::new(|_, _| {}) } else { progress_bar_callback() };
+    let progress =
+        if args.follow { gain::warn_if_falling_behind() } else { progress_bar_callback() };
     let Args { rebase, verify_all, .. } = *args;
     let options = Options { rebase, verify_all, until: args.at.requested_moment() };
     let disk = PosixDisk::new(dir).for_copies().writing_behind();

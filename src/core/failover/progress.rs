@@ -2,16 +2,19 @@
 //!
 //! An election or a promote may wait for a large transaction on a slow connection. As long as data moves, waiting is
 //! right: another election would not make it faster. Only when almost nothing moves does the leader try something else.
+//! A promote also ends if clients add data as fast as its target gets it.
 
 use packmaster_proto::control::{Beat, PromoteProgress};
 use serde::{Deserialize, Serialize};
 
 use super::controller::ControllerView;
 use crate::policy::eligible::{is_allowed_as_master, is_fit_to_take_over};
+use crate::policy::gain::{GainMeter, Tolerance};
 use crate::replication::wire;
-use crate::types::{Epoch, NodeId, Now};
+use crate::types::{Epoch, NodeId, Now, bytes_text};
 
-/// A promote fences when its target is missing at most this many bytes of the master's file on its disk.
+/// A promote fences when its target is missing at most this many bytes of the master's file on its disk, or at
+/// most its `Beat::pace_bytes`.
 pub const PROMOTE_LAG_BYTES_MAX: u64 = 1 << 20;
 /// A promote fences only when its target is also missing at most this many transactions.
 pub const PROMOTE_LAG_TRANSACTIONS_MAX: u64 = 5000;
@@ -122,6 +125,7 @@ pub(super) struct PendingPromotion {
     epoch: Epoch,
     requested_at: Now,
     catch_up_progress: Option<LastProgress>,
+    target_gain: GainMeter,
     target_lag_bytes: u64,
     cancel_reason: Option<String>,
 }
@@ -150,6 +154,9 @@ struct PromoteTargetLag {
     missing_transactions: u64,
     /// The end of all data that the target has, including incomplete transactions.
     received_end_offset: u64,
+    master_end_offset: u64,
+    /// What the target stores in a moment, if it keeps up with the master; otherwise 0.
+    pace_bytes: u64,
 }
 
 impl PendingPromotion {
@@ -159,6 +166,7 @@ impl PendingPromotion {
             epoch,
             requested_at: now,
             catch_up_progress: None,
+            target_gain: GainMeter::default(),
             target_lag_bytes: 0,
             cancel_reason: None,
         }
@@ -194,6 +202,15 @@ impl PendingPromotion {
             if distance.is_small() {
                 return PromoteStep::Fence;
             }
+            let (goal_bytes, done_bytes) =
+                (distance.master_end_offset, distance.received_end_offset);
+            self.target_gain.observe(goal_bytes, done_bytes, Tolerance::default(), view.now);
+        }
+        if let Some(shortfall) = self.target_gain.shortfall() {
+            let (gap, rates) = (bytes_text(shortfall.gap_bytes), shortfall.rates_text());
+            return self.cancel(format!(
+                "{name} lacks {gap} of the master's file and cannot catch up: {rates}"
+            ));
         }
         let transferred_bytes = distance.map_or(0, |distance| distance.received_end_offset);
         let is_new = self.catch_up_progress.is_none();
@@ -223,8 +240,9 @@ impl PendingPromotion {
 }
 
 impl PromoteTargetLag {
+    /// Beside writers that never pause, even a fast target always lacks the commits that are on their way.
     fn is_small(&self) -> bool {
-        self.missing_bytes <= PROMOTE_LAG_BYTES_MAX
+        self.missing_bytes <= PROMOTE_LAG_BYTES_MAX.max(self.pace_bytes)
             && self.missing_transactions <= PROMOTE_LAG_TRANSACTIONS_MAX
     }
 
@@ -243,10 +261,13 @@ impl PromoteTargetLag {
             return None;
         }
         let there = from.tip.offset;
+        let master_end_offset = ours.file_bytes.max(to.tip.offset);
         Some(PromoteTargetLag {
-            missing_bytes: ours.file_bytes.max(to.tip.offset).saturating_sub(there),
+            missing_bytes: master_end_offset.saturating_sub(there),
             missing_transactions: ours.written_seq.saturating_sub(from.tip.seq.0),
-            received_end_offset: there + theirs.incoming_bytes,
+            received_end_offset: there.saturating_add(theirs.incoming_bytes),
+            master_end_offset,
+            pace_bytes: theirs.pace_bytes,
         })
     }
 }

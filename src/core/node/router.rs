@@ -251,6 +251,7 @@ impl Core {
             Input::RaftLooked { result } => self.file_checker.on_raft_log_checked(result, cx),
             Input::JobProgress { job, permille, moved } => {
                 self.generations.on_job_progress(job, permille, moved, cx);
+                self.indexer.on_job_progress(job, moved, cx);
                 self.scrub.on_scrub_progress(job, permille);
             }
             Input::JobDone { job, result } => self.on_job_done(job, result),
@@ -359,6 +360,7 @@ impl Core {
         self.file_checker.poll_file_check(&mut self.cx);
         if self.heartbeat_sender.prepare_if_due(&mut self.cx) {
             let beat = basic_heartbeat(self);
+            self.heartbeat_sender.measure_chases(&beat, &self.cx);
             peers::observe_own_heartbeat(&beat, &mut self.cx);
             if self.heartbeat_sender.is_due(&self.cx) {
                 self.send_heartbeats(beat);

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use packmaster_core::replica::{ReplicaError, ReplicaFile, seal_of};
 use packmaster_core::shelf::{Scan, ScanItem, ScanStepResult, TxMeta};
@@ -97,11 +98,16 @@ pub struct Upload<'a> {
     /// The pieces that the folder already lists. An intact one is not written again.
     pub existing_pieces: &'a BTreeSet<Piece>,
     pub parallel_uploads: usize,
+    /// As in `Writer`.
+    pub uploaded_offset: &'a AtomicU64,
 }
 
 impl Upload<'_> {
     /// Uploads `pieces`, and returns the number of new bytes. The first piece of a file is written last.
     pub fn run(&self, replica: &ReplicaFile, pieces: &[(Piece, PieceSummary)]) -> Result<u64> {
+        if let Some((piece, _)) = pieces.first() {
+            self.uploaded_offset.store(piece.from, Ordering::Relaxed);
+        }
         let (first, rest) = pieces.split_at(pieces.partition_point(|(piece, _)| piece.from == 0));
         Ok(self.upload_in_parallel(replica, rest)? + self.upload_in_parallel(replica, first)?)
     }
@@ -119,6 +125,7 @@ impl Upload<'_> {
                 let Some((piece, summary)) = waiting().next() else { return Ok(added) };
                 let uploaded = self.upload_piece(replica, piece, summary);
                 added += uploaded.inspect_err(|_| *waiting() = [].iter())?;
+                self.uploaded_offset.fetch_add(piece.len(), Ordering::Relaxed);
             }
         };
         std::thread::scope(|scope| {

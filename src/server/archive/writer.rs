@@ -7,6 +7,7 @@ mod folders;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Instant;
 
 use crate::system::wall_us;
@@ -123,6 +124,8 @@ pub struct Writer {
     store: Arc<dyn Store>,
     pub piece_bytes: u64,
     pub parallel_uploads: usize,
+    /// How many bytes of the file that is being uploaded the archive has. Another thread may watch it.
+    pub uploaded_offset: Arc<AtomicU64>,
     /// Until an update has succeeded, all pieces of the newest folder are read, so that damaged ones are written again.
     pub must_verify_all_pieces: bool,
     /// The cluster's settings, to be stored in the archive. If None, the archive keeps the settings that it has.
@@ -175,6 +178,7 @@ impl Writer {
             store,
             piece_bytes: PIECE_BYTES,
             parallel_uploads: PARALLEL_UPLOADS,
+            uploaded_offset: Arc::default(),
             must_verify_all_pieces: false,
             cluster_settings: None,
             may_take_over_archive: false,

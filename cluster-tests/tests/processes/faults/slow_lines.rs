@@ -13,6 +13,8 @@ use cluster_tests::client::{Busy, Client, Committed, Loaded, record};
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::fixture::print;
 
+use crate::operation::problems::{wait_for_end, wait_for_problem};
+
 const MIB: u64 = 1 << 20;
 const ROOT: u64 = 0;
 
@@ -188,5 +190,39 @@ fn long_run_a_promote_to_a_node_that_does_not_catch_up_is_cancelled() {
     cluster.lines().rate_everywhere(None);
     cluster.wait_level();
     cluster.ctl(&["promote", &name, "--timeout", "10s"]).done();
+    cluster.finish();
+}
+
+/// Both slaves have a limited line. Only the one whose line is slower than the writer is reported.
+#[test]
+#[ignore = "the long run"]
+fn long_run_a_slave_that_is_slower_than_the_clients_is_a_problem_until_it_gains() {
+    let cluster = Builder::default().lines().start();
+    let oid = objects(&cluster, 1)[0];
+    cluster.wait_level();
+    let master = cluster.master();
+    let (slow, fast) = ((master + 1) % 3, (master + 2) % 3);
+    cluster.lines().rate(master, slow, Some(MIB / 8));
+    // Each commit waits for this line, which so sets the rate of the writer.
+    cluster.lines().rate(master, fast, Some(MIB));
+    let mut client = Client::connect(cluster.nodes[master].durus).expect("connect");
+    let data = vec![b'x'; 300_000];
+    let writer = Busy::start([move || client.store(oid, &data)]);
+
+    let problem = wait_for_problem(&cluster, "falling_behind");
+    let name = &cluster.nodes[slow].name;
+    let text = problem["text"].as_str().expect("a text");
+    assert!(text.starts_with(&format!("{name} cannot catch up with the master")), "{text}");
+    assert_eq!(text.matches("B/s").count(), 2, "{text}");
+    let status = cluster.status();
+    assert!(!status.next.iter().any(|step| step.contains("restart")), "{:?}", status.next);
+
+    cluster.lines().rate(master, slow, None);
+    wait_for_end(&cluster, "falling_behind");
+    writer.finish();
+    cluster.wait_level();
+    let logged = "this node cannot catch up with the clients";
+    assert!(cluster.nodes[slow].log_text().contains(logged));
+    assert!(!cluster.nodes[fast].log_text().contains(logged));
     cluster.finish();
 }

@@ -13,6 +13,7 @@ use packmaster_server::errln;
 use packmaster_server::system::lock;
 
 use super::Failure;
+use super::gain::{Advance, falling_behind_text};
 use super::lag::SharedLagMetrics;
 use super::waiting::{ArchiveQueue, ArchiverWakeReason, NextUpload};
 use crate::tools::archive::{
@@ -167,12 +168,26 @@ impl Archiver {
         idle: Duration,
     ) -> Result<bool, WriteError> {
         let idle_us = idle.as_micros().try_into().unwrap_or(u64::MAX);
+        let began = Instant::now();
         let written = self.writer.upload_missing(update, idle_us);
         self.print_writer_messages();
         *lock(&self.shared_handle.last_copy_and_object) = self.writer.last_archived_object();
         let WriteOutcome::Added(bytes) = written? else { return Ok(false) };
         self.unreported_added_bytes += bytes;
+        self.warn_if_falling_behind(&update.replica, Advance { bytes, took: began.elapsed() });
         Ok(true)
+    }
+
+    /// Compares an upload of `uploaded` with what the replica has received meanwhile.
+    fn warn_if_falling_behind(&self, uploaded: &ReplicaFile, upload: Advance) {
+        let newest = self.shared_handle.upload_queue.newest_queued_file();
+        let Some(newest) = newest.filter(|newest| Arc::ptr_eq(&newest.file, &uploaded.file)) else {
+            return;
+        };
+        let added = Advance { bytes: newest.end.saturating_sub(uploaded.end), ..upload };
+        if let Some(text) = falling_behind_text(upload, added) {
+            errln!("{}: the archive {text}", self.archive_location);
+        }
     }
 
     /// Removes old folders from the archive when that is due. A failure costs only space, so it is only reported.

@@ -1,6 +1,6 @@
 //! Packs that do not finish, and signs of overload.
 
-use packmaster_proto::control::TurnStall;
+use packmaster_proto::control::{Chase, Outrun, TurnStall};
 
 use super::{Facts, Finding};
 use crate::admin::advice::{Advice, advise_on_endless_pack};
@@ -10,6 +10,7 @@ use crate::admin::render::{format_ms_whole, milliseconds};
 use crate::durus::COMMITS_IN_MEMORY;
 use crate::durus::memory::describe_oversized;
 use crate::next_step::ctl;
+use crate::policy::gain::Shortfall;
 use crate::types::bytes_text;
 
 /// The limit of the alert `PackmasterPackSlow`.
@@ -32,6 +33,43 @@ pub(super) fn find_slow_pack(facts: &Facts<'_>) -> Vec<Finding> {
     let is_cancel = |advice: &Advice| matches!(advice, Advice::CancelPack { .. });
     let text = format!("The pack has run for {}.", format_ms_whole(age_ms));
     vec![Finding::new(text, facts.advice_or(is_cancel, Advice::FollowPack.step()))]
+}
+
+/// One finding for each node, since a subject occurs only once in a kind.
+pub(super) fn find_outrun_work(facts: &Facts<'_>) -> Vec<Finding> {
+    let findings = facts.view.fresh_beats().filter_map(|(member, beat)| {
+        let outrun = beat.outrun.as_ref().or(beat.report().outruns.first())?;
+        Some(describe_outrun(&member.name, outrun).about(&member.name))
+    });
+    findings.collect()
+}
+
+fn describe_outrun(name: &str, outrun: &Outrun) -> Finding {
+    let faster_node = format!("give {name} a faster disk or network");
+    let faster_jobs = format!("raise pack.rate if it is set, or give {name} a faster disk");
+    let (what, remedy) = match outrun.chase() {
+        Chase::MasterFile => (format!("{name} cannot catch up with the master"), faster_node),
+        Chase::Rebase => (
+            format!("{name} fetches the master's file more slowly than it grows"),
+            format!("raise limits.fetch_bytes_per_s_max if it is set, or {faster_node}"),
+        ),
+        Chase::PackedFile => {
+            (format!("The pack on {name} cannot catch up with new commits"), faster_jobs)
+        }
+        Chase::Archive => (
+            format!("The archive, which {name} writes, cannot catch up with new commits"),
+            "use a faster store, or a faster network to it".to_owned(),
+        ),
+        Chase::SavedIndex => {
+            (format!("The saved index of {name} cannot catch up with new commits"), faster_jobs)
+        }
+        Chase::Unknown => (format!("{name} cannot catch up with new commits"), faster_node),
+    };
+    let (rates, gap) = (Shortfall::of(outrun).rates_text(), bytes_text(outrun.gap_bytes));
+    let why = format!(
+        "shows which clients write. The gap closes by itself when they write less. Otherwise {remedy}"
+    );
+    Finding::new(format!("{what}: {rates}. It is about {gap} behind."), ctl("top", why))
 }
 
 pub(super) fn find_failed_pack(facts: &Facts<'_>) -> Vec<Finding> {

@@ -262,6 +262,39 @@ fn a_promote_without_progress_is_cancelled_and_the_master_continues() {
 }
 
 #[test]
+fn a_promote_whose_target_is_slower_than_the_clients_is_cancelled_with_both_rates() {
+    let mut fixture = open();
+    fixture.heartbeat_mut(2).position = position(8, 10 << 20);
+    ask(&mut fixture, 2);
+    fixture.decide();
+    let mut decide_after = |s: u64| {
+        fixture.advance_us(1_000_000);
+        fixture.heartbeat_mut(1).file_bytes += 3 << 20;
+        fixture.heartbeat_mut(2).position = position(8, (10 + s) << 20);
+        fixture.decide()
+    };
+    assert!((1..60).all(|s| decide_after(s).is_empty()));
+    let decided = decide_after(60);
+    let [ControllerAction::PromoteCancelled { why, .. }] = &decided[..] else {
+        panic!("{decided:?}")
+    };
+    let expected = "n2 lacks 160.0 MiB of the master's file and cannot catch up: it advances by 1.0 MiB/s, and \
+        clients write 3.0 MiB/s";
+    assert_eq!(why, expected);
+}
+
+#[test]
+fn a_target_that_keeps_pace_may_lack_the_commits_on_their_way() {
+    let mut fixture = open();
+    fixture.heartbeat_mut(2).position = position(7, 42 << 20);
+    fixture.heartbeat_mut(2).pace_bytes = 4 << 20;
+    ask(&mut fixture, 2);
+    assert!(matches!(fixture.decide()[..], [ControllerAction::PromoteWaits { .. }]));
+    fixture.heartbeat_mut(2).pace_bytes = 20 << 20;
+    assert_eq!(fence(fixture.decide()).unwrap().0, i32::from(Reason::Promote));
+}
+
+#[test]
 fn a_promote_ends_with_its_epoch() {
     let mut fixture = open();
     fixture.heartbeat_mut(2).position = position(8, 10 << 20);

@@ -1,5 +1,6 @@
 //! Heartbeats: what this node reports about itself, and how often.
 
+mod chases;
 mod lag;
 
 use std::collections::BTreeMap;
@@ -10,6 +11,7 @@ use packmaster_proto::control::{Beat, Disbelief, Lacking, NodeReport, OddityKind
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
+use self::chases::Chases;
 use self::lag::OldestMissingByMember;
 use crate::delays::{
     COMPLAIN_EVERY_MS, FREE_SPACE_EVERY_MS, HEARTBEAT_GAP_US_MIN, IDLE_REPORT_EVERY_MS,
@@ -33,6 +35,7 @@ pub struct HeartbeatSender {
     /// For each connected peer: when it last got a report on the present connection.
     report_times_by_peer: BTreeMap<NodeId, ReportSendTimes>,
     oldest_missing: OldestMissingByMember,
+    chases: Chases,
 }
 
 /// When one peer was last sent each part of this node's report.
@@ -186,6 +189,15 @@ impl HeartbeatSender {
             cx.file.set_free_disk_bytes(cx.setup.disk.free_bytes().ok());
         }
         true
+    }
+
+    /// Measures from this node's heartbeat whether it keeps up with the clients. The next heartbeat has the result.
+    pub fn measure_chases(&mut self, own: &Beat, cx: &Context) {
+        self.chases.observe(own, cx);
+    }
+
+    pub fn fill_heartbeat(&self, beat: &mut Beat) {
+        self.chases.fill_heartbeat(beat);
     }
 
     /// Whether the next heartbeat has a report. If so, brings this handler's part of it up to date.

@@ -17,11 +17,13 @@
 //! since the start, the node then restarts, as if there had been no index. A single node gains nothing from a restart,
 //! and continues.
 
+use packmaster_proto::control::{Chase, Outrun};
 use serde::{Deserialize, Serialize};
 
 use crate::delays::{INDEX_WITHDRAW_AGAIN_MS, INDEX_WITHDRAWN_AFTER_MS};
 use crate::node::state::{Context, Event, JobDone, JobPurpose, jobs, local_file};
 use crate::pack::{Job, JobOutcome};
+use crate::policy::gain::{GainMeter, Tolerance};
 use crate::shelf::{INDEX, IndexWriter, NewlySavedIndex, SavedIndexExtent, Shelf};
 use crate::types::{Chain, Tip};
 
@@ -35,6 +37,8 @@ pub(in crate::node) struct Indexer {
     base_hash: Chain,
     saved_extent: Option<SavedIndexExtent>,
     running_job: Option<u64>,
+    /// Measures whether the running job gains on the end of the file.
+    job_gain: GainMeter,
     is_rebuilding_unreadable: bool,
     /// The result of the last job, until the open file can use it.
     unadopted_index: Option<Box<NewlySavedIndex>>,
@@ -68,6 +72,7 @@ impl Indexer {
             base_hash: shelf.base_hash(),
             saved_extent: shelf.opened_by(),
             running_job: None,
+            job_gain: GainMeter::default(),
             is_rebuilding_unreadable: false,
             unadopted_index: None,
             next_save_us: 0,
@@ -184,6 +189,21 @@ impl Indexer {
     fn start_index_job(&mut self, until: Tip, cx: &mut Context) {
         let indexing = Box::new(IndexWriter::new(cx.file.shelf().name().to_owned(), until));
         self.running_job = Some(jobs::start_job(JobPurpose::Index, Job::Index(indexing), cx));
+        self.job_gain = GainMeter::default();
+    }
+
+    /// `read_bytes` counts from the end of the previous index.
+    pub(in crate::node) fn on_job_progress(&mut self, job: u64, read_bytes: u64, cx: &Context) {
+        if self.running_job == Some(job) {
+            let done_bytes = self.saved_extent.map_or(0, |saved| saved.tip.offset) + read_bytes;
+            self.job_gain.observe(cx.file.tip().offset, done_bytes, Tolerance::default(), cx.now);
+        }
+    }
+
+    /// None unless the file grows faster than it is indexed.
+    pub(in crate::node) fn outrun(&self) -> Option<Outrun> {
+        let shortfall = self.running_job.and(self.job_gain.shortfall())?;
+        Some(shortfall.to_protobuf(Chase::SavedIndex))
     }
 
     pub(in crate::node) fn on_job_done(&mut self, done: JobDone, cx: &mut Context) {

@@ -13,6 +13,7 @@ pub(super) fn basic_heartbeat(core: &Core) -> Beat {
     core.role.fill_heartbeat(&mut beat, cx);
     core.generations.fill_heartbeat(&mut beat, cx);
     core.controller_runner.fill_heartbeat(&mut beat);
+    core.heartbeat_sender.fill_heartbeat(&mut beat);
     beat.archive_failed = archive::has_archiving_failed_recently(cx);
     beat
 }
@@ -35,6 +36,7 @@ pub(super) fn node_report(core: &Core) -> Box<NodeReport> {
     core.generations.fill_node_report(&mut report, cx);
     core.controller_runner.fill_node_report(&mut report);
     archive::fill_report(&mut report, cx);
+    report.outruns.extend(core.indexer.outrun());
     time::fill_report(&mut report, cx);
     report.oversized_commit = cx.memory.recent_oversized(cx.now);
     report.released_restore = way_back::released(cx);

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminReply, AdminRequest, ArchiveOrders, BackupNoted};
-use packmaster_proto::control::{ArchiveDirectory, ArchiveReport, NodeReport, RefusedBackup};
+use packmaster_proto::control::{
+    ArchiveDirectory, ArchiveReport, Chase, NodeReport, RefusedBackup,
+};
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +16,7 @@ use crate::admin::{done_reply, refusal};
 use crate::control::{ARCHIVE_URL, PACK_ON_LOW_SPACE};
 use crate::delays::ARCHIVE_FAILED_MS;
 use crate::node::state::{Context, time};
+use crate::policy::gain::Shortfall;
 use crate::types::Now;
 
 /// The reason for a refused backup is in every heartbeat.
@@ -29,6 +32,8 @@ pub struct ArchiveReportState {
     is_archive_unseen: bool,
     archive_directory: Option<ArchiveDirectory>,
     is_pruning: bool,
+    /// The uploads cannot gain on the clients.
+    shortfall: Option<Shortfall>,
     /// The folder with another history for which an administrator has sent `TakeBackArchive` to this node.
     taken_back: String,
 }
@@ -66,6 +71,7 @@ pub fn has_archiving_failed_recently(cx: &Context) -> bool {
 
 pub fn fill_report(report: &mut NodeReport, cx: &Context) {
     report.archive = own_archive_report(cx).cloned();
+    report.outruns.extend(cx.archive.shortfall.map(|rates| rates.to_protobuf(Chase::Archive)));
     report.archive_taken_back.clone_from(&cx.archive.taken_back);
     report.backup_wall_us = cx.archive.last_backup_wall_us;
     report.refused_backup = cx.archive.refused_backup.clone();
@@ -130,6 +136,7 @@ pub fn answer(request: &AdminRequest, cx: &mut Context) -> Option<AdminReply> {
     cx.archive.is_archive_unseen = turn.is_unseen;
     cx.archive.archive_directory = turn.directory;
     cx.archive.is_pruning = turn.is_pruning;
+    cx.archive.shortfall = turn.outrun.as_deref().map(Shortfall::of);
     if let Some(stored) = turn.stored.clone() {
         // After a rescue, a position of the former cluster would hide all new reports.
         let own = (cx.file.generation().0, cx.file.tip().seq.0);

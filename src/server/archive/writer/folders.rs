@@ -126,7 +126,8 @@ impl Writer {
         // After a failure, upload one piece at a time: on a very slow link, parallel uploads would all time out.
         let parallel_uploads = if self.has_last_update_failed { 1 } else { self.parallel_uploads };
         let Folder { name: folder, pieces: existing_pieces, .. } = folder;
-        let upload = Upload { store: &*self.store, folder, existing_pieces, parallel_uploads };
+        let (store, uploaded_offset) = (&*self.store, &*self.uploaded_offset);
+        let upload = Upload { store, folder, existing_pieces, parallel_uploads, uploaded_offset };
         upload.run(&update.replica, pieces)
     }
 

@@ -3,6 +3,7 @@
 //! One thread asks the core for its orders and reports to it. The uploads and the `upkeep` each have their own thread,
 //! so that a store that hangs delays nothing else. Neither is joined when it ends: writers of one history need no lock.
 
+mod chase;
 mod copies;
 mod mount;
 mod pruning;
@@ -27,11 +28,12 @@ use packmaster_core::storage::task::CURRENT;
 use packmaster_core::types::{Generation, Seq};
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{ArchiveOrders, ArchiveTurn, ClusterTime};
-use packmaster_proto::control::{ArchiveReport, RefusedBackup};
+use packmaster_proto::control::{ArchiveReport, Outrun, RefusedBackup};
 use prost::Message;
 use slog::{Logger, info, warn};
 use tokio::runtime::Handle;
 
+use self::chase::ArchiveChase;
 use self::copies::CopyGuard;
 use self::mount::MountCheck;
 use self::pruning::PruneState;
@@ -108,6 +110,7 @@ struct ArchiverAssignment {
     /// An update has succeeded in this term.
     has_uploaded: AtomicBool,
     prune_state: PruneState,
+    chase: ArchiveChase,
 }
 
 /// Starts the archiver. Its threads end when the core no longer answers.
@@ -155,6 +158,7 @@ fn follow_orders_from_core(core: &CoreClient, node: &OwnNode, log: &Logger) {
             is_unseen: found.is_archive_invisible_here,
             directory: found.directory_access,
             is_pruning: term.as_ref().is_some_and(|term| term.prune_state.is_running()),
+            outrun: term.as_ref().and_then(|term| term.measure_chase(Generation(generation))),
         };
         let answer = core.request_blocking(Verb::ArchiveTurn(turn)).ok();
         let orders = answer.and_then(|reply| ArchiveOrders::decode(reply.data).ok());
@@ -248,6 +252,7 @@ impl ArchiverAssignment {
             needs_immediate_upload: AtomicBool::new(false),
             has_uploaded: AtomicBool::new(false),
             prune_state,
+            chase: ArchiveChase::default(),
         });
         let worker = term.clone();
         if let Err(error) = spawn("archive", move || worker.run_upload_loop()) {
@@ -264,6 +269,12 @@ impl ArchiverAssignment {
         if self.core.disk.free_bytes().is_ok_and(|free_bytes| free_bytes / 2 < pack_bytes) {
             self.needs_immediate_upload.store(true, Ordering::Relaxed);
         }
+    }
+
+    /// None unless the uploads cannot gain on the current file, which has this generation.
+    fn measure_chase(&self, generation: Generation) -> Option<Box<Outrun>> {
+        let file = std::fs::metadata(self.node.directory.join(CURRENT)).ok()?;
+        self.chase.observe(generation, file.len()).map(Box::new)
     }
 
     /// Sleeps until `due`. Returns false as soon as the term is over.
@@ -349,6 +360,9 @@ impl ArchiverAssignment {
                 }
                 updated
             });
+            if updated.is_err() || began.elapsed() < every {
+                self.chase.end();
+            }
             due = match updated {
                 Ok(true) => began + every,
                 Ok(false) => Instant::now() + CORE_POLL_INTERVAL,
@@ -390,6 +404,7 @@ impl ArchiveUploader {
         let mut writer = Writer::new(store.clone());
         // More parallel transfers would take memory and processor time from the node.
         writer.parallel_uploads = 2;
+        writer.uploaded_offset = term.chase.uploaded_offset.clone();
         let mut settings = term.orders.settings.clone();
         settings.remove(ARCHIVE_URL);
         writer.cluster_settings = Some(settings);
@@ -477,8 +492,10 @@ impl ArchiveUploader {
         // An older file would list the archive again, and so put off the decision for ever.
         let is_deciding = self.undecided_generation.take() == Some(newest.generation);
         if !self.is_last_archived_file(newest) && !is_deciding {
+            term.chase.end();
             self.upload_older_generations(term, files)?;
         }
+        term.chase.on_upload(newest.generation);
         // The archive is read after the files were listed, so a refusal is only certain with a second list.
         match self.upload_file_up_to(term, files, newest, newest.len, up_to_date) {
             Ok(WriteOutcome::Undecided) => {

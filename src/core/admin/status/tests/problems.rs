@@ -2,8 +2,8 @@
 
 use packmaster_proto::control::proxy_trouble::Cause;
 use packmaster_proto::control::{
-    ArchiveDirectory, ArchiveReport, Decision, DirectoryAccess, EnrolmentReport, FilesReport,
-    ProxyTrouble, TailLost,
+    ArchiveDirectory, ArchiveReport, Chase, Decision, DirectoryAccess, EnrolmentReport,
+    FilesReport, Outrun, ProxyTrouble, TailLost,
 };
 
 use super::*;
@@ -58,6 +58,23 @@ fn troubled_proxy(view: &mut ClusterView, cause: Cause) {
     }
 }
 
+fn outrun(chase: Chase) -> Outrun {
+    let (own_bytes_per_s, clients_bytes_per_s, gap_bytes) = (1 << 20, 3 << 20, 20 << 20);
+    Outrun { chase: chase.into(), own_bytes_per_s, clients_bytes_per_s, gap_bytes }
+}
+
+#[test]
+fn a_node_that_cannot_gain_is_named_with_both_rates() {
+    let mut view = cluster(3);
+    edit(&mut view, 3).outrun = Some(outrun(Chase::MasterFile));
+    let problem = &status(&view).problems[0];
+    let text = "n3 cannot catch up with the master: it advances by 1.0 MiB/s, and clients write 3.0 MiB/s. It is \
+        about 20.0 MiB behind.";
+    assert_eq!((problem.subject.as_deref(), &problem.text[..]), (Some("n3"), text));
+    silence(&mut view, 3);
+    assert!(!codes(&view).contains(&"falling_behind".to_owned()));
+}
+
 type Damage = fn(&mut ClusterView);
 
 /// Causes that leave the verdict healthy, and the one problem that each of them gives.
@@ -99,6 +116,8 @@ const BESIDE_THE_VERDICT: &[(&str, Damage)] = &[
     }),
     ("clock_wrong", |view| report(view, 3).wall_us = HOUR_US),
     ("disk_slow", |view| report(view, 3).slow_disk_ms = 300),
+    ("falling_behind", |view| edit(view, 3).outrun = Some(outrun(Chase::PackedFile))),
+    ("falling_behind", |view| report(view, 3).outruns = vec![outrun(Chase::Archive)]),
     ("pack_slow", |view| {
         view.state.pack = Some(PackState { started_wall_us: 1, ..Default::default() })
     }),
