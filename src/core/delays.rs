@@ -257,6 +257,8 @@ pub(crate) const SHORT_PASS_MS: u64 = 100;
 pub const RECHAIN_SYNC_EVERY_US: u64 = 20_000;
 /// How often the directory is searched for files of older generations.
 pub const OLD_FILES_EVERY_MS: u64 = 5000;
+/// A generation is kept for this long after a backup or a replica has read it.
+pub(crate) const KEPT_FOR_READER_MS: u64 = 600_000;
 /// How often a node checks whether its disk space is low.
 pub(crate) const LOW_SPACE_CHECK_EVERY_MS: u64 = 100;
 /// After a pack, the free space may be lower than it will be for this long, while files are being removed.

@@ -302,6 +302,7 @@ fn assemble_core(
             members: Default::default(),
             tasks: Default::default(),
             archive: Default::default(),
+            readers: Default::default(),
             pre_restore_release: Default::default(),
             clock: Default::default(),
             shutdown: Default::default(),

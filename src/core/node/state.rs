@@ -30,6 +30,7 @@ pub mod loss_signs;
 pub mod members;
 pub mod memory;
 pub mod peers;
+pub mod readers;
 pub mod setup;
 pub mod speed;
 pub mod stop;

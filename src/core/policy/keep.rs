@@ -8,18 +8,21 @@
 //! Only one file can exceed the space: the newest, while a member that answers is still in its generation. That member
 //! is usually about to follow, and need not fetch the whole database because it is a little slower than the others.
 //!
+//! A generation that a backup or a replica has recently read on this node stays in the same way, but never exceeds the
+//! space. So do all later ones, through which a replica follows the packs.
+//!
 //! The files with the state before a recent restore stay beside all these (`way_back`). So do the two that an
 //! administrator needs to judge a disputed base: its source, and the elected file.
 //!
-//! When the disk is short of space, kept files are *released* by class, and the oldest of a class first: those that are
-//! kept by number or age, then those that members need, and last those for the archive and from before a restore. A
-//! member can fetch the packed file instead, but nothing replaces the last two.
+//! When the disk is short of space, kept files are *released* by class, and the oldest of a class first: those that
+//! nobody uses at present, then those that members need or tools read, and last those for the archive and from before
+//! a restore. A member or a tool can fetch the packed file instead, but nothing replaces the last two.
 //!
 //! The node that removes files uses these rules, and so do `ctl generations` and the status, which show the reasons.
 
 use std::collections::BTreeMap;
 
-use packmaster_proto::control::{ArchiveReport, RetentionClass};
+use packmaster_proto::control::{ArchiveReport, ReleasedFile, RetentionClass};
 
 use super::way_back::PreRestoreFiles;
 use crate::control::Settings;
@@ -29,6 +32,8 @@ use crate::control::Settings;
 pub struct OldGenerationSize {
     pub generation: u64,
     pub bytes: u64,
+    /// A backup or a replica has recently read it on this node.
+    pub is_read: bool,
 }
 
 /// Another member that has data.
@@ -67,6 +72,10 @@ pub struct RetentionInputs<'a> {
 pub enum KeepReason {
     /// These members do not have the current generation yet.
     Needed(Vec<String>),
+    /// A backup or a replica has recently read the file.
+    Read,
+    /// A backup or a replica has recently read an older file.
+    AfterRead,
     /// Because of `keep.generations` or the configuration's `keep_count_from_config`.
     Number,
     /// Because of `keep.age`.
@@ -89,6 +98,7 @@ pub fn why_kept(
     let mut bytes = 0u64;
     let mut last = None;
     let mut is_full = false;
+    let oldest_read = files.iter().filter(|file| file.is_read).map(|file| file.generation).min();
     for nth in newest_first {
         let file = &files[nth];
         if last != Some(file.generation) {
@@ -109,9 +119,13 @@ pub fn why_kept(
         why[nth] = match () {
             () if !needed_by.is_empty() => Some(KeepReason::Needed(needed_by)),
             () if is_full => None,
+            () if file.is_read => Some(KeepReason::Read),
             () if generations <= rules.generations_to_keep() => Some(KeepReason::Number),
             () if is_young_at(rules.now_wall_us) => Some(KeepReason::Age),
             () if is_young_at(rules.wall_us_for_ages) => Some(KeepReason::Clock),
+            () if oldest_read.is_some_and(|read| read < file.generation) => {
+                Some(KeepReason::AfterRead)
+            }
             () => None,
         };
         if why[nth].is_some() {
@@ -145,6 +159,8 @@ pub fn retention_class_of(
         archive.is_some_and(|archive| archive.generation.is_none_or(|of| of <= generation));
     if ways_back.iter().any(|way| way.generations.contains(&generation)) {
         RetentionClass::Restore
+    } else if why == Some(&KeepReason::Read) {
+        RetentionClass::Member
     } else if !matches!(why, Some(KeepReason::Needed(_))) {
         RetentionClass::Spare
     } else if is_unarchived {
@@ -163,6 +179,15 @@ pub fn why_was_kept_text(class: RetentionClass) -> &'static str {
             "for the archive, which gets a gap unless another node has the file"
         }
         RetentionClass::Restore => "to undo a restore",
+    }
+}
+
+/// The same for a file that a node has reported as released.
+pub fn why_released_file_was_kept_text(file: &ReleasedFile) -> &'static str {
+    if file.was_for_reader {
+        "for a backup or a replica, which must copy the packed file if it has not finished"
+    } else {
+        why_was_kept_text(file.class())
     }
 }
 
@@ -190,6 +215,14 @@ mod tests {
         settings: &[(&str, &str)],
         members: &[(&str, Option<u64>, bool)],
     ) -> Vec<Option<KeepReason>> {
+        kept_after_reads(settings, members, &[])
+    }
+
+    fn kept_after_reads(
+        settings: &[(&str, &str)],
+        members: &[(&str, Option<u64>, bool)],
+        read_generations: &[u64],
+    ) -> Vec<Option<KeepReason>> {
         let texts = settings.iter().map(|(name, text)| (name.to_string(), text.to_string()));
         let settings = Settings::from_texts(&texts.collect());
         let other = |&(name, generation, is_reachable): &(&str, _, _)| MemberGeneration {
@@ -208,9 +241,15 @@ mod tests {
             wall_us_for_ages: 6 * DAY_US,
             pre_restore_files: &[],
         };
-        let files: Vec<OldGenerationSize> =
-            (1..=4).map(|generation| OldGenerationSize { generation, bytes: 10 }).collect();
-        why_kept(&files, &rules)
+        let file = |generation| OldGenerationSize {
+            is_read: read_generations.contains(&generation),
+            ..unread(generation, 10)
+        };
+        why_kept(&Vec::from_iter((1..=4).map(file)), &rules)
+    }
+
+    fn unread(generation: u64, bytes: u64) -> OldGenerationSize {
+        OldGenerationSize { generation, bytes, is_read: false }
     }
 
     const ALL_MOVED: &[(&str, Option<u64>, bool)] = &[("n1", Some(5), true), ("n2", Some(5), true)];
@@ -248,8 +287,7 @@ mod tests {
                 keep_until_wall_us: 7,
             }],
         };
-        let files =
-            Vec::from_iter((1..=4).map(|generation| OldGenerationSize { generation, bytes: 10 }));
+        let files = Vec::from_iter((1..=4).map(|generation| unread(generation, 10)));
         let way_back = Some(KeepReason::Restore { until_wall_us: 7 });
         assert_eq!(
             why_kept(&files, &rules),
@@ -264,6 +302,24 @@ mod tests {
         assert_eq!(kept(&[], &behind), [None, None, needed(), needed()]);
         let unheard = [("n1", Some(5), true), ("n3", None, false)];
         assert_eq!(kept(&[], &unheard), [needed(), needed(), needed(), needed()]);
+    }
+
+    #[test]
+    fn a_file_that_is_read_stays_with_all_later_ones_but_never_beyond_the_limit() {
+        use KeepReason::{AfterRead, Number, Read};
+        let kept = |settings, read| kept_after_reads(settings, ALL_MOVED, read);
+        assert_eq!(kept(&[], &[2]), [None, Some(Read), Some(AfterRead), Some(Number)]);
+        assert_eq!(kept(&[], &[4]), [None, None, None, Some(Read)]);
+        assert_eq!(kept(&[("keep.bytes", "25")], &[2, 3]), [None, None, Some(Read), Some(Number)]);
+        assert_eq!(kept(&[("keep.bytes", "5")], &[4]), [None, None, None, None]);
+    }
+
+    #[test]
+    fn a_file_that_is_read_is_released_after_unused_ones_and_before_those_of_the_archive() {
+        let archive = MemberGeneration::for_archive(None);
+        let class = |why| retention_class_of(1, Some(&why), Some(&archive), &[]);
+        assert_eq!(class(KeepReason::AfterRead), RetentionClass::Spare);
+        assert_eq!(class(KeepReason::Read), RetentionClass::Member);
     }
 
     #[test]
@@ -314,10 +370,7 @@ mod tests {
             pre_restore_files: &[],
         };
         let kept = |bytes: [u64; 3]| {
-            let files = bytes
-                .iter()
-                .zip(2..)
-                .map(|(&bytes, generation)| OldGenerationSize { generation, bytes });
+            let files = bytes.iter().zip(2..).map(|(&bytes, generation)| unread(generation, bytes));
             let why = why_kept(&files.collect::<Vec<_>>(), &rules);
             why.iter().map(Option::is_some).collect::<Vec<_>>()
         };

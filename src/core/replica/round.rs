@@ -14,6 +14,7 @@ use super::rebase::{
 use super::state::{ReplicaFile, ReplicaState};
 use super::watch::ReplicaChangeDetector;
 use super::{FileOffer, ReplicaError, SharedSource, SourceError, TAIL_BYTES, locked};
+use crate::delays::KEPT_FOR_READER_MS;
 use crate::shelf::{IncrementalSha1, Moment, Shelf, TornTail, hash_file_prefix, trailing_zeros};
 use crate::storage::Disk;
 use crate::types::Chain;
@@ -124,7 +125,7 @@ impl Replica {
         Replica { before_file_replaced, ..self }
     }
 
-    /// A sentence for people, if rounds have found damage or a rollback since the last call.
+    /// A sentence for people, if rounds have found damage, a rollback or a missing file since the last call.
     pub fn take_remark(&mut self) -> Option<String> {
         self.pending_remark.take()
     }
@@ -197,7 +198,12 @@ impl Replica {
         }
         let mut report = Report::default();
         match self.follow_pack(source, offers, &state, &mut report) {
-            Ok((moved, nth)) => self.catch_up_through_packs(source, offers, moved, nth, report),
+            Ok((moved, nth)) => {
+                if report.way == UpdateMethod::Rebased && locked(source).provenance().is_some() {
+                    self.report_skipped_commits(&state, &moved);
+                }
+                self.catch_up_through_packs(source, offers, moved, nth, report)
+            }
             Err(ReplicaError::Diverged(_)) if self.detect_and_report_rollback(source, &state) => {
                 self.replace_with_fresh_copy(source, &offers[0], &state)
             }
@@ -206,6 +212,25 @@ impl Replica {
                 Err(ReplicaError::Diverged(format!("{why}. {parting}")))
             }
             Err(error) => Err(error),
+        }
+    }
+
+    /// Leaves a remark if the replica has moved to a later file of a node without the commits that lead to it.
+    fn report_skipped_commits(&mut self, before: &ReplicaState, after: &ReplicaState) {
+        let Some(((old, tip), (new, _))) =
+            before.verified_end.sealed.zip(after.verified_end.sealed)
+        else {
+            return;
+        };
+        if new.cut > tip.seq {
+            self.pending_remark.get_or_insert(format!(
+                "the node no longer has the commits after seq {} of generation {}, so the packed file was copied. \
+                 A node keeps a replica's generation for {} minutes after a read, if keep.bytes and its disk space \
+                 allow that. To allow longer pauses, raise the setting keep.age",
+                tip.seq,
+                old.generation,
+                KEPT_FOR_READER_MS / 60_000
+            ));
         }
     }
 

@@ -187,7 +187,7 @@ fn unfinished_files_are_cleared_unless_a_backup_writes_them() {
 
 #[test]
 fn names_of_the_previous_release_rotate_if_the_file_is_proved_to_be_of_this_database() {
-    let [ours, other] = [(); 2].map(|()| Builder::default().nodes(1).start());
+    let [mut ours, other] = [(); 2].map(|()| Builder::default().nodes(1).start());
     let dir = directory(&ours, "backups");
     let pack = |cluster: &Cluster| {
         commit(cluster, 1, 10);
@@ -208,6 +208,10 @@ fn names_of_the_previous_release_rotate_if_the_file_is_proved_to_be_of_this_data
     unproved.push(old_backup(&other, &dir, 6, ""));
     proved.push(old_backup(&ours, &dir, 7, ""));
     commit(&ours, 1, 10);
+    // Until it restarts, the node keeps the generations that the backups have read.
+    ours.terminate(0);
+    ours.launch(0);
+    ours.wait_healthy();
     ours.wait_for("the first two generations to be removed", |ours| {
         let kept = ours.ctl(&["generations"]).done().json();
         (kept["nodes"][0]["generations"].as_array()?.len() == 2).then_some(())

@@ -20,12 +20,18 @@ fn pack(cluster: &Cluster, n: u32) {
     cluster.ctl(&["pack", "--wait"]).done();
 }
 
+/// Otherwise the node keeps the files for the replica.
+fn keep_no_older_files(cluster: &Cluster) {
+    cluster.ctl(&["config", "set", "keep.bytes", "1"]).done();
+}
+
 #[test]
 #[ignore = "the long run"]
 fn long_run_a_follower_goes_on_after_packs_whose_files_are_gone() {
     let (cluster, standby) = (Builder::default().nodes(1).start(), Standby::new(None));
     let (node, source) =
         (&cluster.nodes[0], format!("-s node:{} --archive archive", cluster.nodes[0].peer));
+    keep_no_older_files(&cluster);
     put(node.durus, 0);
     let follower = standby.follow(&source, &[]);
     standby.wait_same(&node.file());
@@ -39,7 +45,8 @@ fn long_run_a_follower_goes_on_after_packs_whose_files_are_gone() {
     follower.status_in_time().expect("wait for the follower");
     // The same between two runs.
     (22..=25).for_each(|n| pack(&cluster, n));
-    standby.run(&format!("packmaster replicate -d replica.durus {source}")).done();
+    let told = standby.run(&format!("packmaster replicate -d replica.durus {source}")).done();
+    assert!(told.contains("the node no longer has the commits after seq"), "{told}");
     assert_eq!((standby.n("replica.durus"), standby.restored("archive", "")), (25, 25));
     assert!(!standby.path("replica.durus.aside-1").exists(), "{}", standby.log());
     assert!(standby.run("packmaster archive list archive").done().contains("gap: seq"));
@@ -186,6 +193,7 @@ fn long_run_a_replica_of_release_0_2_follows_only_its_own_cluster_through_missed
     let words = |cluster: &Cluster| {
         format!("replicate -s node:{} -d r --archive archive", cluster.nodes[0].peer)
     };
+    keep_no_older_files(&cluster);
     put(cluster.nodes[0].durus, 0);
     let mut command = Command::new(old);
     stock::run(command.args(words(&cluster).split(' ')).current_dir(standby.path("")))

@@ -10,7 +10,8 @@ use crate::ctl::CtlOutput;
 
 pub(in crate::ctl) const HELP: &str = "\
 Settings limit older generations by number, age and space (`packmaster ctl config show`). Generations that a member
-still needs are kept too. A node that is short of disk space removes older generations, and this command lists those.
+still needs, or that a backup or a replica is reading, are kept too. A node that is short of disk space removes older
+generations, and this command lists those.
 Example: packmaster ctl generations";
 
 pub(in crate::ctl) fn run(client: &Client) -> Result<CtlOutput, Failure> {

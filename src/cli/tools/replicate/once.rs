@@ -75,16 +75,29 @@ fn copy_from_source(args: &Args, replica: &mut Replica) -> Result<(SharedSource,
     }
     let needs_majority = source_cluster_addresses(args).is_some() && !args.allow_stale;
     let mut attempts = 1;
+    let mut first_loss = None;
     loop {
         let round = replica.round(&source);
         let has_listed = locked(&source).provenance().is_some();
         let may_retry = has_listed && attempts < SOURCE_NODE_ATTEMPTS_MAX;
         match round {
-            Err(ReplicaError::Source(SourceError::Lost(_))) if may_retry => attempts += 1,
-            Err(ReplicaError::Source(SourceError::Lost(why))) if needs_majority => {
+            Err(ReplicaError::Source(SourceError::Lost(why))) if may_retry => {
+                first_loss.get_or_insert(why);
+                attempts += 1;
+            }
+            // If a node still lists its files, the cause is not the lack of a majority.
+            Err(ReplicaError::Source(SourceError::Lost(why)))
+                if needs_majority && !(has_listed && locked(&source).files().is_ok()) =>
+            {
                 return Err(report_no_majority(args, &why));
             }
-            round => return Ok((source, round?)),
+            round => {
+                if let Some(why) = first_loss {
+                    let why = next_step::printable(&why);
+                    errln!("packmaster replicate: the copy was interrupted ({why})");
+                }
+                return Ok((source, round?));
+            }
         }
     }
 }

@@ -13,8 +13,10 @@ use crate::admin::status::maintenance::rfc3339_whole_seconds;
 use crate::admin::view::{ClusterView, LastBeat};
 use crate::admin::{rfc3339, to_hex};
 use crate::control::{ARCHIVE_URL, Settings};
+use crate::delays::KEPT_FOR_READER_MS;
 use crate::policy::keep::{
-    KeepReason, MemberGeneration, OldGenerationSize, RetentionInputs, why_kept, why_was_kept_text,
+    KeepReason, MemberGeneration, OldGenerationSize, RetentionInputs, why_kept,
+    why_released_file_was_kept_text,
 };
 use crate::shelf;
 use crate::types::NodeId;
@@ -58,7 +60,8 @@ pub struct ReleasedGeneration {
     /// When it was removed, in RFC 3339.
     #[serde(rename = "at")]
     pub deleted_at: Option<String>,
-    /// What it was kept for: `settings` (by number or age), `member`, `archive` or `restore`.
+    /// What it was kept for: `settings` (by number or age), `member` (also for a backup or a replica),
+    /// `archive` or `restore`.
     #[serde(rename = "kept_for")]
     pub retention_class: String,
     /// The same for people.
@@ -116,6 +119,7 @@ pub fn generation_listing(view: &ClusterView) -> GenerationListing {
 
 fn released_generation_row(file: &ReleasedFile) -> ReleasedGeneration {
     let kept_for = match file.class() {
+        RetentionClass::Spare if file.was_for_reader => "member",
         RetentionClass::Spare => "settings",
         RetentionClass::Member => "member",
         RetentionClass::Archive => "archive",
@@ -126,7 +130,7 @@ fn released_generation_row(file: &ReleasedFile) -> ReleasedGeneration {
         bytes: file.bytes,
         deleted_at: rfc3339(file.wall_us),
         retention_class: kept_for.to_owned(),
-        why_it_was_kept: why_was_kept_text(file.class()).to_owned(),
+        why_it_was_kept: why_released_file_was_kept_text(file).to_owned(),
     }
 }
 
@@ -185,6 +189,7 @@ fn old_generation_sizes(beat: &Beat) -> Vec<OldGenerationSize> {
     let size = |files: &[OldFile]| OldGenerationSize {
         generation: files[0].generation,
         bytes: files.iter().map(|file| file.bytes).sum(),
+        is_read: files[0].is_read,
     };
     generations.map(size).collect()
 }
@@ -203,7 +208,11 @@ pub(in crate::admin) fn oldest_state_if_history_is_short(
         })
     };
     let gone = older.iter().rposition(|record| !is_on_a_disk(record.number))?;
-    let size = |it: &GenerationRecord| OldGenerationSize { generation: it.number, bytes: 0 };
+    let size = |it: &GenerationRecord| OldGenerationSize {
+        generation: it.number,
+        bytes: 0,
+        is_read: false,
+    };
     let sizes = Vec::from_iter(older[gone..].iter().map(size));
     let why = why_files_are_kept(view, view.fresh_beat(view.serving_master()?)?, &sizes, &[]);
     matches!(why[0], Some(KeepReason::Number | KeepReason::Age))
@@ -260,6 +269,11 @@ fn files_of_node(view: &ClusterView, member: &Member, beat: &Beat) -> Vec<Genera
 fn keep_reason_text(why: KeepReason) -> String {
     match why {
         KeepReason::Needed(names) => format!("needed by {}", names.join(", ")),
+        KeepReason::Read => {
+            let minutes = KEPT_FOR_READER_MS / 60_000;
+            format!("read by a backup or a replica in the last {minutes} minutes")
+        }
+        KeepReason::AfterRead => "a backup or a replica has read an older generation".to_owned(),
         KeepReason::Number => "by number (keep.generations)".to_owned(),
         KeepReason::Age => "by age (keep.age)".to_owned(),
         KeepReason::Clock => "by age (keep.age), until the clock's time is confirmed".to_owned(),
@@ -293,7 +307,7 @@ mod tests {
     /// Three nodes in generation 3, each with the files of generations 1 and 2.
     fn view() -> ClusterView {
         let mut view = ClusterView { own: NodeId(1), silence_ms: 500, ..Default::default() };
-        let old = |generation| OldFile { generation, bytes: 100 * generation };
+        let old = |generation| OldFile { generation, bytes: 100 * generation, is_read: false };
         for id in 1..=3 {
             let position = Position { generation: 3, ..Default::default() };
             let beat = Beat {
@@ -331,10 +345,24 @@ mod tests {
     fn the_empty_first_file_of_a_joined_node_is_not_a_second_generation() {
         let mut view = view();
         let report = view.heard.get_mut(&NodeId(2)).unwrap().beat.report.as_mut().unwrap();
-        report.old_files.insert(0, OldFile { generation: 1, bytes: 7 });
+        report.old_files.insert(0, OldFile { generation: 1, bytes: 7, is_read: false });
         let listing = generation_listing(&view);
         let files = listing.nodes[1].generations.iter().map(|file| (file.number, file.bytes));
         assert_eq!(Vec::from_iter(files), [(1, 107), (2, 200), (3, 300)]);
+    }
+
+    #[test]
+    fn a_reader_is_the_reason_only_on_its_node_and_is_no_member_that_lags() {
+        let mut view = view();
+        let report = view.heard.get_mut(&NodeId(2)).unwrap().beat.report.as_mut().unwrap();
+        report.old_files[0].is_read = true;
+        report.released_files.push(ReleasedFile { was_for_reader: true, ..Default::default() });
+        let listing = generation_listing(&view);
+        let why = |node: usize| listing.nodes[node].generations[0].why.as_str();
+        assert_eq!(why(0), "about to be removed");
+        assert_eq!(why(1), "read by a backup or a replica in the last 10 minutes");
+        assert!(listing.nodes[1].deleted_for_space[0].why_it_was_kept.starts_with("for a backup"));
+        assert!(listing.held_back_by.is_empty() && files_kept_for_lagging_members(&view).is_none());
     }
 
     #[test]

@@ -4,6 +4,8 @@
 //! (`confirm`). Of that file, tools see only what is committed, so that a copy never has transactions that are cut off
 //! later. A tool that allows a stale copy gets all that this node holds, at once. Tools also get the files in
 //! `orphans/`, which keep what was cut off. Jobs read the files, at the rate of all jobs.
+//!
+//! A read keeps its generation on the disk for a while (`state::readers`).
 
 use std::collections::BTreeMap;
 
@@ -17,8 +19,9 @@ use serde::{Deserialize, Serialize};
 use crate::admin::{done_reply, refusal};
 use crate::control::Refusal;
 use crate::datadir::orphans::ORPHANS_DIRECTORY;
-use crate::delays::CONFIRM_COPY_MS;
+use crate::delays::{CONFIRM_COPY_MS, KEPT_FOR_READER_MS};
 use crate::failover::speed::Steps;
+use crate::node::state::readers::RemovalCause;
 use crate::node::state::{
     Act, Context, FETCH_BYTES_MAX, JobPurpose, ServedFile, VisibleExtent, jobs, local_file, speed,
     voter,
@@ -27,7 +30,7 @@ use crate::pack::blocks::ReadBlockJob;
 use crate::pack::{Job, JobOutcome, JobResult};
 use crate::replication::requests::ReplyEnvelope;
 use crate::storage::DiskError;
-use crate::types::{NodeId, Now};
+use crate::types::{Generation, NodeId, Now};
 
 mod confirm;
 mod list;
@@ -40,6 +43,9 @@ const CONCURRENT_READS_MAX: usize = 64;
 const PENDING_LISTS_MAX: usize = 64;
 /// How many of the files that were kept aside are listed.
 const LISTED_ORPHANS_MAX: usize = 1000;
+/// A read of at most this many bytes only compares a chain, and keeps no older file. The rotation of backups does that
+/// in every run, so frequent backups would keep all generations.
+const CHAIN_CHECK_BYTES_MAX: u32 = 256;
 
 /// Returns the files that tools may copy, newest generation first, or why there are none.
 pub type Files<'a> = &'a dyn Fn(VisibleExtent, &Context) -> Result<Vec<ServedFile>, Refusal>;
@@ -47,10 +53,18 @@ pub type Files<'a> = &'a dyn Fn(VisibleExtent, &Context) -> Result<Vec<ServedFil
 /// The requests of tools that are not answered yet.
 #[derive(Default, Serialize, Deserialize)]
 pub struct FileCopyServer {
-    /// The reads in progress, by job: the shell's number of the request, and the tool's.
-    requests_by_read_job: BTreeMap<u64, (u64, u64)>,
+    requests_by_read_job: BTreeMap<u64, PendingRead>,
     pending_list_requests: Vec<PendingFileListRequest>,
     confirmations_started: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+struct PendingRead {
+    /// The shell's number of the request, and the tool's.
+    reply_handle: u64,
+    request_id: u64,
+    /// None for an orphan.
+    generation: Option<Generation>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -108,8 +122,16 @@ impl FileCopyServer {
             },
             Some(Verb::ReadFile(read)) => match self.plan_read_job(read, files, cx) {
                 Ok(work) => {
+                    let generation = read.orphan.is_empty().then(|| generation_to_read(read));
+                    let keeps_file = |generation: &Generation| {
+                        read.len > CHAIN_CHECK_BYTES_MAX || *generation == cx.file.generation()
+                    };
+                    if let Some(generation) = generation.filter(keeps_file) {
+                        cx.readers.record_read(generation, cx.now);
+                    }
                     let job = jobs::start_job(JobPurpose::Copy, Job::Read(work), cx);
-                    self.requests_by_read_job.insert(job, (request, id));
+                    let pending = PendingRead { reply_handle: request, request_id: id, generation };
+                    self.requests_by_read_job.insert(job, pending);
                     return Some(());
                 }
                 Err(why) => ask_elsewhere_reply(id, why.0),
@@ -180,7 +202,7 @@ impl FileCopyServer {
                 let extent = if is_stale { VisibleExtent::Held } else { VisibleExtent::Committed };
                 let mut given = files(extent, cx)?.into_iter();
                 let file = given.find(|file| file.id() == read.file & !STALE_FILE);
-                let file = file.ok_or("that generation is gone: list the files again")?;
+                let file = file.ok_or_else(|| why_file_is_gone(generation_to_read(read), cx))?;
                 (file.name, file.visible_bytes)
             }
             orphan if orphan.starts_with(ORPHANS_DIRECTORY) => {
@@ -197,14 +219,45 @@ impl FileCopyServer {
     }
 
     pub fn on_read_job_done(&mut self, job: u64, result: JobResult, cx: &mut Context) {
-        let Some((request, id)) = self.requests_by_read_job.remove(&job) else { return };
+        let Some(pending) = self.requests_by_read_job.remove(&job) else { return };
+        let PendingRead { reply_handle: request, request_id: id, generation } = pending;
+        let removed = generation.filter(|number| cx.readers.removal_cause(*number).is_some());
         let reply = match result {
             Ok(JobOutcome::Read(data)) => AdminReply { data, ..empty_success_reply(id) },
             Ok(_) => ask_elsewhere_reply(id, "the read had another result".to_owned()),
-            Err(error) => ask_elsewhere_reply(id, error.to_string()),
+            Err(error) => {
+                let why = removed.map(|generation| why_file_is_gone(generation, cx));
+                ask_elsewhere_reply(id, why.unwrap_or_else(|| error.to_string()))
+            }
         };
         cx.answer_request(request, reply);
     }
+}
+
+fn generation_to_read(read: &ReadFile) -> Generation {
+    Generation(u64::from(read.file & !STALE_FILE))
+}
+
+/// Tells a tool why it has lost its file, and what prevents that next time. The tool decides whether to start again.
+fn why_file_is_gone(generation: Generation, cx: &Context) -> String {
+    let name = &cx.setup.me.name;
+    let minutes = KEPT_FOR_READER_MS / 60_000;
+    let why = match cx.readers.removal_cause(generation) {
+        Some(RemovalCause::Space) => format!(
+            "{name} has removed that older file because it needed the disk space. To prevent this, enlarge its disk, \
+             or copy from a node with more free space"
+        ),
+        Some(RemovalCause::Limit) => format!(
+            "the older files of {name} have exceeded the setting keep.bytes. To prevent this, raise that limit, or \
+             remove it with `packmaster ctl config set keep.bytes 0`"
+        ),
+        Some(RemovalCause::Idle) => format!(
+            "{name} has removed that older file because nothing had read it for {minutes} minutes. To allow longer \
+             pauses, keep older files for a time, as with `packmaster ctl config set keep.age 1day`"
+        ),
+        None => "a pack or a restore has replaced it".to_owned(),
+    };
+    format!("generation {generation} is gone: {why}")
 }
 
 impl PendingFileListRequest {

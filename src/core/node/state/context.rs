@@ -74,6 +74,7 @@ pub struct Context {
     pub tasks: PendingDiskTasks,
     pub jobs: Jobs,
     pub archive: super::archive::ArchiveReportState,
+    pub readers: super::readers::Readers,
     pub pre_restore_release: super::way_back::PreRestoreReleaseRequest,
     pub shutdown: Shutdown,
     pub pending_work: ContextPendingWork,

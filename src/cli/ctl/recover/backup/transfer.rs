@@ -10,7 +10,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 
-use packmaster_core::next_step::{ctl, run};
+use packmaster_core::next_step::{ctl, printable, run};
 use packmaster_core::replica::{
     FileOffer, Provenance, ReplicaError, SharedSource, Source, SourceError, file_at,
 };
@@ -19,6 +19,7 @@ use packmaster_core::storage::DiskError;
 use packmaster_core::storage::view::{ReadOnlyFileAdapter, ReadableFile};
 use packmaster_core::types::Seq;
 use packmaster_server::disk::HashBehind;
+use packmaster_server::errln;
 use packmaster_server::system::{disk_error, lock};
 
 use super::WantedStateArgs;
@@ -109,7 +110,7 @@ impl<'a> BackupTransfer<'a> {
             Err(AttemptError::OfNode(why)) if out.has_written => {
                 let next = damage::advice_if_damaged(self.client).map(|next| format!("\n{next}"));
                 Err(AttemptError::Final(refused(format!(
-                    "{why}\nWhat went to standard output is incomplete: discard it.{}",
+                    "{why}\nWhat went to standard output is incomplete: discard it, and run the backup again.{}",
                     next.unwrap_or_default()
                 ))))
             }
@@ -159,7 +160,12 @@ impl<'a> BackupTransfer<'a> {
             let provenance = lock(&self.cluster_source).provenance().unwrap_or_default();
             let node = provenance.node.clone();
             match self.choose_file_to_copy(files, provenance).and_then(&mut attempt) {
-                Ok(done) => return Ok(Some(done)),
+                Ok(done) => {
+                    for cause in causes {
+                        errln!("the copy had to start again ({})", printable(cause));
+                    }
+                    return Ok(Some(done));
+                }
                 Err(AttemptError::Final(failure)) => return Err(failure),
                 Err(AttemptError::OfNode(why)) => {
                     let cause = format!("{node}: {why}");
@@ -374,16 +380,38 @@ impl BufferedSource {
         loop {
             let id = self.file_id_on_node.load(Ordering::Relaxed);
             let Err(error) = nodes.read(id, offset, buf, self.file.len) else { return Ok(()) };
-            if moves_left == 0 || !self.switch_to_next_node(&mut nodes) {
-                return Err(error);
-            }
-            moves_left -= 1;
+            self.switch_to_node_with_file(&mut nodes, &mut moves_left, error)?;
         }
     }
 
-    /// Switches to the next node, and returns whether that node has the same file.
-    fn switch_to_next_node(&self, nodes: &mut ClusterSource) -> bool {
-        let files = nodes.list_files_of_usable_node().unwrap_or_default();
+    /// Finds a node with the same file after a read has failed with `error`. After a pack, that may be only the node
+    /// that has failed.
+    fn switch_to_node_with_file(
+        &self,
+        nodes: &mut ClusterSource,
+        moves_left: &mut usize,
+        mut error: SourceError,
+    ) -> Result<(), SourceError> {
+        let listing_node = |nodes: &ClusterSource| nodes.provenance().map(|listing| listing.node);
+        let failed_node = listing_node(nodes);
+        let id = self.file_id_on_node.load(Ordering::Relaxed);
+        while *moves_left > 0 {
+            *moves_left -= 1;
+            let Ok(files) = nodes.list_files_of_usable_node() else { break };
+            if self.adopt_same_file(&files, nodes) {
+                return Ok(());
+            }
+            // A long pause may have ended the connection too. A new read gets the reason why the file is gone.
+            if listing_node(nodes) == failed_node && files.iter().all(|file| file.id != id) {
+                error = nodes.read(id, 0, &mut [0], 1).err().unwrap_or(error);
+            }
+            nodes.drop_node_as_failed();
+        }
+        Err(error)
+    }
+
+    /// Returns whether the connected node, which has listed `files`, has the same file.
+    fn adopt_same_file(&self, files: &[FileOffer], nodes: &mut ClusterSource) -> bool {
         let Some(same) = files.iter().find(|file| file.identity == self.file.identity) else {
             return false;
         };

@@ -10,7 +10,6 @@ use crate::shelf::testing::{commit, get};
 use crate::storage::Disk;
 use crate::storage::mem::MemDisk;
 use crate::storage::task::{CURRENT, FIRST};
-use crate::types::Generation;
 
 fn at(ms: u64) -> Now {
     Now { mono_us: 1 + ms * 1000, wall_us: 1 + ms * 1000 }
@@ -118,4 +117,53 @@ fn a_new_disk_is_not_offered_as_an_empty_database() {
     let refused = list(&mut core, true).expect("a stale list waits for nothing");
     assert_eq!(refused.outcome(), Outcome::Elsewhere);
     assert!(refused.message.contains("n1 has no data yet"), "{refused:?}");
+}
+
+/// A node in generation 2 that has the file of generation 1, and has not searched its directory yet.
+fn with_older_file(now: Now) -> Core {
+    let disk = Arc::new(MemDisk::default());
+    let mut old = Shelf::create(&*disk, FIRST).unwrap();
+    let cut = commit(&mut old, &[(0, b"root", &[])]);
+    let name = "g00000002-00000000.durus";
+    let build = BuildBaseJob::new(FIRST.into(), Generation(2), cut, cut, name.into());
+    Job::Build(build).run(&*disk).unwrap();
+    disk.set_link(CURRENT, name).unwrap();
+    let mut core = first_of_three(disk, now);
+    let generation = own_generation(&core);
+    elect_second(&mut core, 1, generation);
+    core
+}
+
+#[test]
+fn a_comparison_of_chains_keeps_the_current_file_but_no_older_one() {
+    let mut core = with_older_file(at(0));
+    step(&mut core, at(0), Input::Tick);
+    let mut keeps = |file: u32, len| {
+        let read = ReadFile { file: file | STALE_FILE, len, ..ReadFile::default() };
+        assert_eq!(ask(&mut core, Verb::ReadFile(read)).unwrap().outcome(), Outcome::Done);
+        core.cx.readers.was_read_recently(Generation(file.into()), at(0))
+    };
+    assert!(!keeps(1, crate::shelf::SEAL_RECORD_LEN as u32));
+    assert!(keeps(2, 20));
+    assert!(keeps(1, CHAIN_CHECK_BYTES_MAX + 1));
+}
+
+#[test]
+fn a_reader_is_told_why_its_file_is_gone() {
+    for (now, why) in [
+        (at(KEPT_FOR_READER_MS - 1), "exceeded the setting keep.bytes"),
+        (at(KEPT_FOR_READER_MS), "nothing had read it for 10 minutes"),
+    ] {
+        let mut core = with_older_file(now);
+        core.cx.readers.record_read(Generation(1), at(0));
+        // Without a limit, the file would stay for the members that have not reported.
+        core.cx.settings.keep_bytes = 1;
+        step(&mut core, now, Input::Tick);
+        let read = ReadFile { file: 1 | STALE_FILE, len: 1000, ..ReadFile::default() };
+        let message = AdminRequest { verb: Some(Verb::ReadFile(read)), ..AdminRequest::default() };
+        let reply = step(&mut core, now, Input::Admin { request: 71, message }).unwrap();
+        assert_eq!(reply.outcome(), Outcome::Elsewhere);
+        assert!(reply.message.starts_with("generation 1 is gone: "), "{reply:?}");
+        assert!(reply.message.contains(why), "{reply:?}");
+    }
 }

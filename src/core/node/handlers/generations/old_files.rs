@@ -15,6 +15,7 @@ pub use self::release::SpaceNeed;
 use super::discarded_base::DiscardedBases;
 use super::names::{generation_of_file, is_cancelled_pack_leftover};
 use crate::delays::{OLD_FILES_EVERY_MS, RetryTimer};
+use crate::node::state::readers::RemovalCause;
 use crate::node::state::{Context, archive, local_file, peers, way_back};
 use crate::policy::keep::{
     KeepReason, MemberGeneration, OldGenerationSize, RetentionInputs, retention_class_of, why_kept,
@@ -49,6 +50,10 @@ struct RetainedFile {
     bytes: u64,
     /// Whether the rules of `policy::keep` keep the file.
     is_kept: bool,
+    /// A backup or a replica has recently read the file.
+    is_read: bool,
+    /// The file is kept for such a tool, and not for a member, the archive or a restore.
+    is_for_reader: bool,
     /// None if the file must not be released, or if that would free nothing.
     class: Option<RetentionClass>,
 }
@@ -64,8 +69,11 @@ impl OldFiles {
     }
 
     pub fn fill_node_report(&self, report: &mut NodeReport) {
-        let reported =
-            |file: &RetainedFile| OldFile { generation: file.generation.0, bytes: file.bytes };
+        let reported = |file: &RetainedFile| OldFile {
+            generation: file.generation.0,
+            bytes: file.bytes,
+            is_read: file.is_read,
+        };
         report.old_files = self.files.iter().map(reported).collect();
         report.evicted_generation = self.newest_evicted_pre_restore.0;
         report.released_files.clone_from(&self.removed_for_space);
@@ -101,13 +109,18 @@ impl OldFiles {
         let size = |(generation, _, bytes): (Generation, _, _)| OldGenerationSize {
             generation: generation.0,
             bytes,
+            is_read: cx.readers.was_read_recently(generation, cx.now),
         };
         let sizes = Vec::from_iter(self.iter_files().map(size));
         let watches_space = cx.setup.timing.pack_gain_bytes_min.is_some();
         let pre_restore = rules.pre_restore_files;
-        for (file, why) in self.files.iter_mut().zip(why_kept(&sizes, &rules)) {
+        for ((file, why), size) in self.files.iter_mut().zip(why_kept(&sizes, &rules)).zip(&sizes) {
             let class = retention_class_of(file.generation.0, why.as_ref(), archive, pre_restore);
-            let is_releasable = watches_space || matches!(why, Some(KeepReason::Restore { .. }));
+            file.is_read = size.is_read;
+            file.is_for_reader = matches!(why, Some(KeepReason::Read | KeepReason::AfterRead));
+            let is_releasable = watches_space
+                || file.is_for_reader
+                || matches!(why, Some(KeepReason::Restore { .. }));
             file.is_kept = why.is_some();
             file.class =
                 (is_releasable && !cx.setup.disk.has_other_link(&file.name)).then_some(class);
@@ -191,6 +204,10 @@ impl OldFiles {
         self.classify_for_retention(cx);
         if settled && cx.control.restoring().is_none() {
             let gone = Vec::from_iter(self.files.extract_if(.., |file| !file.is_kept));
+            for file in &gone {
+                let cause = if file.is_read { RemovalCause::Limit } else { RemovalCause::Idle };
+                cx.readers.record_removal(file.generation, cause);
+            }
             if !gone.is_empty() {
                 self.delete_files(gone, cx);
             }
@@ -208,9 +225,15 @@ impl OldFiles {
             let Some(generation) = generation.filter(|number| *number < current) else { continue };
             let measured = || cx.setup.disk.open(name).and_then(|file| file.len()).unwrap_or(0);
             let bytes = known.map_or_else(measured, |file| file.bytes);
-            let file =
-                RetainedFile { name: name.clone(), generation, bytes, is_kept: true, class: None };
-            self.files.push(file);
+            self.files.push(RetainedFile {
+                name: name.clone(),
+                generation,
+                bytes,
+                is_kept: true,
+                is_read: false,
+                is_for_reader: false,
+                class: None,
+            });
         }
         self.files.sort_by_key(|file| file.generation);
     }

@@ -4,8 +4,9 @@ use packmaster_proto::control::{ReleasedFile, RetentionClass};
 
 use super::{OldFiles, RetainedFile};
 use crate::control::Member;
+use crate::node::state::readers::RemovalCause;
 use crate::node::state::{Context, peers};
-use crate::policy::keep::why_was_kept_text;
+use crate::policy::keep::why_released_file_was_kept_text;
 
 const REPORTED_RELEASES_MAX: usize = 8;
 
@@ -78,6 +79,7 @@ impl OldFiles {
         let removed = Vec::from_iter(self.files.extract_if(.., |file| names.contains(&file.name)));
         for file in &removed {
             self.log_and_record_release(file, needed, cx);
+            cx.readers.record_removal(file.generation, RemovalCause::Space);
         }
         if !removed.is_empty() {
             self.delete_files(removed, cx);
@@ -106,13 +108,23 @@ impl OldFiles {
                             .is_some_and(|it| it.generation > file.generation.0)
                 })
         };
+        // The status warns of a file that a member has lost. A reader reports its own loss, and may have finished.
         let class = match file.class.unwrap_or_default() {
-            RetentionClass::Member if cx.control.data_members().all(has_moved_on) => {
+            RetentionClass::Member
+                if file.is_for_reader || cx.control.data_members().all(has_moved_on) =>
+            {
                 RetentionClass::Spare
             }
             class => class,
         };
-        let kept = why_was_kept_text(class);
+        let released = ReleasedFile {
+            generation: file.generation.0,
+            bytes: file.bytes,
+            class: class.into(),
+            wall_us: cx.now.wall_us,
+            was_for_reader: class == RetentionClass::Spare && (file.is_for_reader || file.is_read),
+        };
+        let kept = why_released_file_was_kept_text(&released);
         slog::warn!(cx.log, "the disk is short of space: removing an older generation"; "was_kept" => kept,
             "generation" => file.generation.0, "bytes" => file.bytes, "free_bytes" => cx.file.free_disk_bytes(),
             "needed_bytes" => needed);
@@ -125,11 +137,6 @@ impl OldFiles {
                 (0..REPORTED_RELEASES_MAX).min_by_key(|nth| self.removed_for_space[*nth].class);
             self.removed_for_space.remove(least.unwrap_or(0));
         }
-        self.removed_for_space.push(ReleasedFile {
-            generation: file.generation.0,
-            bytes: file.bytes,
-            class: class.into(),
-            wall_us: cx.now.wall_us,
-        });
+        self.removed_for_space.push(released);
     }
 }
