@@ -5,7 +5,8 @@
 //! like the verification of the archive, gets one budget in a month, and catches up in single days at the end.
 //!
 //! Marks and packs are not accelerated, and a commit that waits for one is refused after 5 s. So the commits of a
-//! fortnight come in bursts, and each burst waits until the nodes have made room for it by themselves.
+//! fortnight come in bursts, and each burst waits until the status shows that no pack runs, and that the
+//! next one fits.
 
 use std::fs;
 use std::path::PathBuf;
@@ -21,7 +22,6 @@ use super::hosts::{APP, Hosts, SERVE, Terminal};
 
 /// Durus stores this many random bytes in a record of 128 KiB.
 const PIECE_BYTES: u64 = 107_700;
-const RECORD_BYTES: u64 = 128 << 10;
 /// The live data is 20 MiB.
 const LIVE_PIECES: u64 = 160;
 /// The size for which the README promises that garbage never fills a disk: four times the live data plus 32 MiB.
@@ -32,8 +32,10 @@ const MONTHS: u64 = 24;
 const FORTNIGHTS_IN_MONTH: u64 = 2;
 const DAYS_IN_MONTH: u64 = 31;
 const BURSTS_IN_FORTNIGHT: u64 = 6;
-/// A burst is less than the margin at which the nodes begin to mark and to pack, so none waits in vain.
 const PIECES_IN_BURST: u64 = 28;
+/// A burst waits for this much space beside what a pack needs: more than twice its length, since it adds to both the
+/// file and the pack. The nodes must make that much room by themselves.
+const ROOM_FOR_BURST_BYTES: u64 = 8 << 20;
 /// Reading a daily budget of 256 MiB at the default `scrub.rate` takes 16 s.
 const QUIET_DAY: Duration = Duration::from_secs(20);
 /// The codes of the problems that say that disk space is lacking.
@@ -144,7 +146,8 @@ impl Site {
     fn store_fortnight(&mut self) {
         for _ in 0..BURSTS_IN_FORTNIGHT {
             self.hosts.wait_until_within(0, "room for a burst", LONG_LIMIT, |status| {
-                status.nodes.iter().all(|node| has_room_for_burst(&node.disk))
+                status.pack.is_none()
+                    && status.nodes.iter().all(|node| has_room_for_burst(&node.disk))
             });
             self.store(PIECES_IN_BURST);
         }
@@ -189,16 +192,9 @@ impl Site {
     }
 }
 
-/// Whether a burst leaves the room for a pack, so that none of its commits has to wait (`policy::pack_room`).
+/// Whether the disk has room for a burst beside the file and the space that the node reports as needed for a pack.
 fn has_room_for_burst(disk: &DiskStatus) -> bool {
-    let needed_for_pack = |live_bytes: u64| live_bytes + live_bytes / 4 + (16 << 20);
-    // While a mark or a pack is due, the node reports only the least that a pack needs. Then the whole file may count
-    // as live.
-    let is_settled = disk.pack_needs_bytes >= needed_for_pack(LIVE_PIECES * RECORD_BYTES);
-    let needed_bytes =
-        if is_settled { disk.pack_needs_bytes } else { needed_for_pack(disk.file_bytes) };
-    // A burst adds its length to the file, and five quarters of it to what a pack needs.
-    disk.file_bytes + needed_bytes + PIECES_IN_BURST * RECORD_BYTES * 9 / 4 <= USABLE_BYTES
+    disk.file_bytes + disk.pack_needs_bytes + ROOM_FOR_BURST_BYTES <= USABLE_BYTES
 }
 
 fn committed_seq(status: &Status) -> u64 {
