@@ -17,6 +17,7 @@ mod membership;
 mod memory;
 mod own_archive;
 mod pack;
+mod pack_busy;
 mod pack_cluster;
 mod peers;
 mod proxy;
@@ -35,7 +36,7 @@ use support::Options;
 /// A name, what the bench measures, its parts, and its function.
 type Bench = (&'static str, &'static str, &'static [&'static str], fn(&Options));
 
-const BENCHES: [Bench; 25] = [
+const BENCHES: [Bench; 26] = [
     ("application", "what a Python application feels", application::PARTS, application::run),
     ("archive", "a restore from a distant S3", &[], archive::run),
     ("backup", "a backup, beside cp, sync and sha1sum", &[], backup::run),
@@ -52,6 +53,7 @@ const BENCHES: [Bench; 25] = [
     ("memory", "the memory that a large commit takes", &[], memory::run),
     ("own_archive", "a cluster's archive and its restore", own_archive::PARTS, own_archive::run),
     ("pack", "an offline pack, beside stock Durus", &[], pack::run),
+    ("pack_busy", "a pack beside a writer of 10 MiB/s", pack_busy::PARTS, pack_busy::run),
     ("pack_cluster", "what clients notice of a pack", &[], pack_cluster::run),
     ("peers", "web requests, beside stock Durus, ZEO and RelStorage", &[], peers::run),
     ("proxy", "what a proxy costs and gains", &["speed", "pauses", "clients"], proxy::run),

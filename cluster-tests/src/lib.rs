@@ -33,6 +33,7 @@ pub mod stock;
 pub mod stock_client;
 pub mod usage;
 pub mod wait;
+pub mod writer;
 
 #[cfg(doc)]
 #[doc = include_str!("../released.txt")]

@@ -1,6 +1,7 @@
 //! Packs, rebases, and the disk space that they need.
 
 pub mod backup_space;
+pub mod busy;
 pub mod full_disks;
 pub mod low_space;
 pub mod pack;
