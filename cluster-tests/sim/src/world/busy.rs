@@ -52,7 +52,7 @@ impl World {
     pub(super) fn last_busy_work(&mut self) {
         let Some(work) = self.options.busy else { return };
         // The requests that heal the faults also reset the settings.
-        self.until(self.repaired_at + 7 * SECOND_US, |_| false);
+        self.until(self.now.max(self.repaired_at + 7 * SECOND_US), |_| false);
         let master = self.ledger.master().expect("a healthy cluster has a master");
         let slave = (master + 1) % self.options.data_nodes();
         self.store_live_objects(master);
