@@ -268,7 +268,7 @@ impl Controller {
     }
 
     /// Starts the election of the new generation when a majority is ready, the master is ready or can hand over, and
-    /// the slow nodes had their time. A node that still makes progress is waited for. Returns true if the election is
+    /// the slow nodes had their time. A node that still gains on the clients is waited for. Returns true if the election is
     /// due, even if it still waits for the end of a pause or for the handover.
     fn fence_for_switch_if_ready(
         &mut self,
@@ -298,6 +298,7 @@ impl Controller {
                 || pack.is_outvoted(*id)
                 || why_build_failed(view, pack, *id).is_some()
                 || !view.is_alive(*id)
+                || is_outrun(view, *id)
                 || (transfer_target.is_some() && *id == master)
         };
         let late: Vec<NodeId> = voters.iter().copied().filter(|id| !is_done(id)).collect();
@@ -371,7 +372,7 @@ impl Controller {
     }
 
     /// Tells the node to build. Returns whether the next node must wait for it. That ends when it only re-chains, since
-    /// each wait lengthens what all later nodes must re-chain, and when it has made no progress for too long.
+    /// each wait lengthens what all later nodes must re-chain, and when it makes no progress or cannot gain.
     fn order_node_to_build(
         &mut self,
         view: &ControllerView<'_>,
@@ -385,6 +386,7 @@ impl Controller {
         }
         self.pack_scheduler.active_pack.makes_progress(view, node)
             && !is_rechaining(view, pack, node)
+            && !is_outrun(view, node)
     }
 
     // ---- the next pack ----
@@ -628,6 +630,11 @@ fn has_wrong_base(view: &ControllerView<'_>, pack: &Pack, id: NodeId) -> bool {
 
 fn is_rechaining(view: &ControllerView<'_>, pack: &Pack, id: NodeId) -> bool {
     reported_progress(view, pack, id).is_some_and(|report| report.phase == "rechain")
+}
+
+/// Whether the node has reported that it cannot gain on the clients.
+fn is_outrun(view: &ControllerView<'_>, id: NodeId) -> bool {
+    view.heartbeat(id).is_some_and(|beat| beat.outrun.is_some()) && !mutant!(OutrunNodeAwaited)
 }
 
 fn build_phase_and_bytes(view: &ControllerView<'_>, pack: &Pack, id: NodeId) -> (String, u64) {
