@@ -335,6 +335,7 @@ impl Job {
             _ if mutant!(ChaseKeepsToRate) => self.moved(),
             Job::Mark(mark) => mark.paced_bytes(),
             Job::Build(build) => build.paced_bytes(),
+            Job::Index(indexing) => indexing.gained_bytes(),
             _ => self.moved(),
         }
     }

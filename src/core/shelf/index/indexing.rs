@@ -34,17 +34,24 @@ pub struct IndexWriter {
     data_file_name: String,
     target_tip: Tip,
     loader_and_start_offset: Option<(ShelfLoader, u64)>,
+    /// What clients have added to the data file behind `target_tip`.
+    added_bytes: u64,
 }
 
 impl IndexWriter {
     /// Prepares to index the file up to `target_tip`, a transaction that is on the disk and will never be cut off.
     pub fn new(data_file_name: String, target_tip: Tip) -> IndexWriter {
-        IndexWriter { data_file_name, target_tip, loader_and_start_offset: None }
+        IndexWriter { data_file_name, target_tip, loader_and_start_offset: None, added_bytes: 0 }
     }
 
     /// Bytes of the data file that were read so far.
     pub fn moved(&self) -> u64 {
         self.loader_and_start_offset.as_ref().map_or(0, |(loader, from)| loader.bytes_read() - from)
+    }
+
+    /// By how much the job has gained on the end of the file. Only this counts against its rate.
+    pub(crate) fn gained_bytes(&self) -> u64 {
+        self.moved().saturating_sub(self.added_bytes)
     }
 
     /// The part of the prefix that is indexed, in thousandths.
@@ -67,7 +74,11 @@ impl IndexWriter {
                 self.loader_and_start_offset.insert((loader, from))
             }
         };
-        let Some(OpenedShelf { shelf, .. }) = loader.step(budget)? else { return Ok(None) };
+        let Some(OpenedShelf { shelf, .. }) = loader.step(budget)? else {
+            let file_bytes = loader.scan_mut().file().len()?;
+            self.added_bytes = file_bytes.saturating_sub(self.target_tip.offset);
+            return Ok(None);
+        };
         if shelf.tip() != self.target_tip {
             return Err(loader.scan_mut().corrupt("the transaction that was there has changed"));
         }
