@@ -134,7 +134,7 @@ settings! {
          generation, and the old master builds afterwards"
         => hand_over: bool = |given| given.chosen_word() == HAND_OVER_CHOICE;
     "pack.rate", level 0, SettingValueType::Bytes, "bytes a second", "0",
-        "limit for what a pack reads and writes on each node; 0: no limit"
+        "limit for what a pack reads and writes on each node, beyond what clients commit meanwhile; 0: no limit"
         => rate: u64 = |given| given.number();
     "keep.generations", level 0, SettingValueType::Number { min: 1, max: GENERATIONS_MAX }, "files", "",
         "number of older generations to keep; default: keep_generations in each node's configuration"

@@ -46,7 +46,7 @@ pub(super) fn find_outrun_work(facts: &Facts<'_>) -> Vec<Finding> {
 
 fn describe_outrun(name: &str, outrun: &Outrun) -> Finding {
     let faster_node = format!("give {name} a faster disk or network");
-    let faster_jobs = format!("raise pack.rate if it is set, or give {name} a faster disk");
+    let faster_jobs = format!("give {name} a faster disk");
     let (what, remedy) = match outrun.chase() {
         Chase::MasterFile => (format!("{name} cannot catch up with the master"), faster_node),
         Chase::Rebase => (
