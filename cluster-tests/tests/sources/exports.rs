@@ -50,7 +50,8 @@ fn public_names(item: &Item) -> Vec<(PathBuf, Option<String>)> {
         Item::Use(item) => (&item.vis, imports(Path::new(""), &item.tree)),
         Item::Mod(item) => (&item.vis, own(&item.ident)),
         Item::Fn(item) => (&item.vis, own(&item.sig.ident)),
-        _ => panic!("src/lib.rs and src/exports may contain only `use`, `mod` and `fn`"),
+        Item::Const(item) => (&item.vis, own(&item.ident)),
+        _ => panic!("src/lib.rs and src/exports may contain only `use`, `mod`, `fn` and `const`"),
     };
     if matches!(visibility, Visibility::Public(_)) { names } else { Vec::new() }
 }

@@ -66,6 +66,19 @@ fn rechain_tail(core: &mut Core, base: Shelf, record: GenerationRecord) {
     generations.rebase.adopt_base(base, record, None, &mut generations.shared, &mut core.cx);
 }
 
+fn elect(core: &mut Core, record: &GenerationRecord) {
+    let elected = pb::GenerationRecord {
+        number: record.number.0,
+        base_hash: wire::put_chain(record.base_hash),
+        pack_seq: record.pack_seq.0,
+        cut_seq: record.cut_seq.0,
+        cut_chain: wire::put_chain(record.cut_chain),
+        ..Default::default()
+    };
+    elect_second(core, 1, elected);
+    core.cx.voter.set_promised_epoch(Epoch(1));
+}
+
 fn node(disk: &Flaky) -> Core {
     first_of(1, Arc::new(disk.clone()), Now { mono_us: 1, wall_us: 1 })
 }
@@ -93,7 +106,8 @@ fn a_failed_read_during_a_rebase_leaves_no_transactions_behind() {
         since_wall_us: 0,
         block_root: None,
     };
-    let mut core = node(&disk);
+    let mut core = first_of_three(Arc::new(disk.clone()), Now { mono_us: 1, wall_us: 1 });
+    elect(&mut core, &record);
     let rebase = |core: &mut Core, fails: bool| {
         let base = Shelf::open(&disk, "base.durus").unwrap().shelf;
         disk.fails.store(fails, Ordering::Relaxed);
@@ -126,7 +140,7 @@ fn second_answers(asked: Kind, tip: Seq) -> Option<Kind> {
 /// The transactions after the cut take more than one step. Their objects were reported to clients as removed, since the
 /// new file did not have them yet.
 #[test]
-fn a_long_tail_is_re_chained_in_steps_and_its_objects_are_not_reported_as_removed() {
+fn a_long_tail_is_re_chained_by_a_job_and_its_objects_are_not_reported_as_removed() {
     let disk = Flaky::default();
     let mut first = Shelf::create(&disk, FIRST).unwrap();
     commit(&mut first, &[(0, b"root", &[]), (7, b"garbage", &[])]);
@@ -147,16 +161,7 @@ fn a_long_tail_is_re_chained_in_steps_and_its_objects_are_not_reported_as_remove
     };
     let mut now = Now { mono_us: 1, wall_us: 1 };
     let mut core = first_of_three(Arc::new(disk.clone()), now);
-    let elected = pb::GenerationRecord {
-        number: 2,
-        base_hash: wire::put_chain(record.base_hash),
-        pack_seq: cut.0,
-        cut_seq: cut.0,
-        cut_chain: wire::put_chain(cut_chain),
-        ..Default::default()
-    };
-    elect_second(&mut core, 1, elected);
-    core.cx.voter.set_promised_epoch(Epoch(1));
+    elect(&mut core, &record);
     core.clients.force_serving_for_test();
     let (conn, mut out) = (ConnId(1), Vec::new());
     core.clients
@@ -168,7 +173,11 @@ fn a_long_tail_is_re_chained_in_steps_and_its_objects_are_not_reported_as_remove
     core.cx.file.set_committed(tip);
     let mut steps = 0;
     while core.cx.file.generation() == Generation(1) {
-        carry_out(&mut core, now, std::mem::take(&mut out));
+        for action in carry_out(&mut core, now, std::mem::take(&mut out)) {
+            if let Action::Job { job, work } = action {
+                core.step(now, Input::JobDone { job, result: work.run(&disk) }, &mut out);
+            }
+        }
         now.mono_us += 10_000;
         core.step(now, Input::Tick, &mut out);
         steps += 1;
