@@ -483,7 +483,7 @@ impl World {
             | Event::EarlyDeath { node, life }
             | Event::Prefetch { node, life, .. }
             | Event::JobStep { node, life, .. }
-            | Event::JobDone { node, life, .. } => Some((*node, *life)),
+            | Event::JobReport { node, life, .. } => Some((*node, *life)),
             _ => None,
         }
     }
@@ -510,9 +510,7 @@ impl World {
             Event::RaftLook { node, .. } => self.raft_look(node),
             Event::Pulse { node, life } => self.pulse(node, life),
             Event::JobStep { node, job, .. } => self.job_step(node, job),
-            Event::JobDone { node, job, result, .. } => {
-                self.put(node, Input::JobDone { job, result: *result })
-            }
+            Event::JobReport { node, input, .. } => self.put(node, *input),
             Event::Prefetch { node, conn, read, .. } => {
                 self.put(node, Input::Prefetched { conn, read: read.run(|| 8) });
             }

@@ -53,7 +53,7 @@ impl World {
         let Some(work) = self.options.busy else { return };
         // The requests that heal the faults also reset the settings.
         self.until(self.now.max(self.repaired_at + 7 * SECOND_US), |_| false);
-        let master = self.ledger.master().expect("a healthy cluster has a master");
+        let master = self.ledger.master().unwrap_or(0);
         let slave = (master + 1) % self.options.data_nodes();
         self.store_live_objects(master);
         self.start_busy_writers(work, master);

@@ -32,6 +32,8 @@ impl World {
                 None if self.options.proxies > 0 && self.rng.chance(750) => {
                     self.hosts.len() + self.rng.index(self.options.proxies)
                 }
+                // A spare would let them wait until it joins.
+                None if self.options.busy.is_some() => self.rng.index(self.options.nodes),
                 None => self.rng.index(self.hosts.len()),
             };
             self.connect(client, node);

@@ -1,6 +1,8 @@
 //! The disk work of nodes: disk tasks, records of the Raft log, and steps of jobs. The production code performs each
 //! operation after a simulated delay.
 
+use std::ops::Range;
+
 use packmaster_core::node::Input;
 use packmaster_core::pack::{Job, JobStepResult};
 use packmaster_core::storage::DiskError;
@@ -11,6 +13,7 @@ use super::{Event, World};
 
 /// A job that is throttled by its rate limit checks again after this time, since the limit may have changed.
 const WAIT_US_MAX: u64 = 100_000;
+const JOB_REPORT_EVERY_US: u64 = 250_000;
 /// `Setup::follow_bytes` times this is 1 MiB in production.
 const BACKGROUND_FOLLOW_STEPS: u64 = 16;
 
@@ -205,7 +208,10 @@ impl World {
         let result = match step {
             Ok(JobStepResult::More { permille }) => {
                 let moved = work.moved();
-                self.put(node, Input::JobProgress { job, permille, moved });
+                match step_us {
+                    Some(us) => self.report_gradually(node, job, permille, moved_before..moved, us),
+                    None => self.put(node, Input::JobProgress { job, permille, moved }),
+                }
                 self.process(node).jobs.insert(job, (work, pace));
                 let after = step_us.unwrap_or_else(|| self.rng.delay(200, 60_000));
                 let is_starved = self.crowded.do_jobs_starve && !is_urgent;
@@ -223,9 +229,28 @@ impl World {
         };
         match step_us {
             Some(after) => {
-                self.at(after, Event::JobDone { node, life, job, result: Box::new(result) })
+                let input = Box::new(Input::JobDone { job, result });
+                self.at(after, Event::JobReport { node, life, input })
             }
             None => self.put(node, Input::JobDone { job, result }),
+        }
+    }
+
+    /// A step has the same size as in production, but the machine is slower. So it stands for many steps.
+    fn report_gradually(
+        &mut self,
+        node: usize,
+        job: u64,
+        permille: u32,
+        moved: Range<u64>,
+        step_us: u64,
+    ) {
+        let life = self.hosts[node].life;
+        let reports = step_us.div_ceil(JOB_REPORT_EVERY_US).max(1);
+        for report in 1..=reports {
+            let moved = moved.start + moved.end.saturating_sub(moved.start) * report / reports;
+            let input = Box::new(Input::JobProgress { job, permille, moved });
+            self.at(step_us * report / reports, Event::JobReport { node, life, input });
         }
     }
 

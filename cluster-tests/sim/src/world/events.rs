@@ -1,8 +1,7 @@
 //! The events of the simulated world, which are processed one at a time.
 
 use bytes::Bytes;
-use packmaster_core::node::Action;
-use packmaster_core::pack::{JobError, JobOutcome};
+use packmaster_core::node::{Action, Input};
 use packmaster_core::shelf::UncachedReadRequest;
 use packmaster_core::storage::DiskError;
 use packmaster_core::storage::task::DiskTaskResult;
@@ -57,12 +56,11 @@ pub(super) enum Event {
         node: usize,
         life: u64,
     },
-    /// The last step of a job has taken its time.
-    JobDone {
+    /// A job reports its progress or its result, when its work has taken its time.
+    JobReport {
         node: usize,
         life: u64,
-        job: u64,
-        result: Box<Result<JobOutcome, JobError>>,
+        input: Box<Input>,
     },
     JobStep {
         node: usize,
