@@ -472,7 +472,6 @@ mutants! {
     KnownVotersForgotten: "a proxy's next process knows which voters it has served", "packmaster 0.6.0";
     // A pack beside clients that never pause.
     MarkedBeforeWatch: "the master notes what every transaction after the mark's P touches", "design";
-    RelinkedWalkedOnce: "the references of relinked garbage count only until it is stored again", "design";
     PassUnsynced: "a job returns the next file only when it is durable", "design";
     CoreRechainsAll: "the core re-chains only a short rest, and a job all else", "packmaster 0.7.0";
     ReadyReportsEarly: "a ready node reports to an election only when its next file is complete", "design";

@@ -67,7 +67,7 @@ impl KeptSets {
         {
             self.stored_bytes += bytes;
             self.stored_bytes -= self.stored.insert(oid, bytes).unwrap_or(0);
-            if self.relinked.contains(oid.0) && !mutant!(RelinkedWalkedOnce) {
+            if self.relinked.contains(oid.0) {
                 (self.relinked, self.relinked_bytes) = (RoaringTreemap::new(), 0);
             }
         }

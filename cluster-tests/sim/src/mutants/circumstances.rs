@@ -48,10 +48,10 @@ pub fn options_for(mutant: Mutant) -> Options {
             Options::with_filling_disks()
         }
         M::CoreRechainsAll | M::ReadyReportsEarly => Options::with_busy_clients(BusyWork::Pack, 0),
-        M::ChaseKeepsToRate => Options::with_busy_clients(BusyWork::PackAtLowRate, 2),
-        M::LosingJobStarves => Options::with_busy_clients(BusyWork::PackOnBusyProcessors, 4),
+        M::ChaseKeepsToRate => Options::with_busy_clients(BusyWork::PackAtLowRate, 5),
+        M::LosingJobStarves => Options::with_busy_clients(BusyWork::PackOnBusyProcessors, 1),
         M::OutrunNodeAwaited => Options::with_busy_clients(BusyWork::PackBesideSlowSlave, 0),
-        M::MarkedBeforeWatch | M::RelinkedWalkedOnce | M::PassUnsynced => Options {
+        M::PassUnsynced => Options {
             clients: 8,
             every_us: Some(200_000),
             favour: vec![(weight::PACK, 150), (weight::SLOW_DISK, 40), (weight::CRASH, 20)],

@@ -91,7 +91,8 @@ pub fn story_for(mutant: Mutant) -> Option<Story> {
         M::DeadReferredTo => packs::a_link_to_garbage_is_refused_once_the_pack_is_sealed,
         M::ConflictForgotten => packs::a_refused_link_stays_refused_after_the_pack_is_cancelled,
         M::PackSurvivesElection => packs::an_election_cancels_a_sealed_pack,
-        M::MarkNotRechecked => packs::a_link_that_is_not_committed_yet_extends_the_mark,
+        M::MarkedBeforeWatch => packs::the_mark_waits_for_a_link_that_is_not_committed_yet,
+        M::MarkNotRechecked => packs::a_link_during_the_mark_extends_it,
         M::SuspectTakes | M::SuspectConfirms => {
             quarantine::a_quarantined_node_does_not_answer_its_master
         }

@@ -1,7 +1,7 @@
 //! A client links an object again that a pack drops or has dropped.
 
 use packmaster_sim::disk::BuildDefect;
-use packmaster_sim::scenario::{MessageKind, Setup, millis, seconds};
+use packmaster_sim::scenario::{MessageKind, Scenario, Setup, millis, seconds};
 
 /// The client that unlinks the object and links it again, and its node.
 const HOLDER: usize = 0;
@@ -120,7 +120,7 @@ scenario!(
 
 scenario!(
     #[seeds(4, may_miss = 0)]
-    fn a_link_that_is_not_committed_yet_extends_the_mark(setup: &mut Setup) {
+    fn the_mark_waits_for_a_link_that_is_not_committed_yet(setup: &mut Setup) {
         let cluster = setup.start_voters(3);
         cluster.commit(6);
         cluster.unlink_object(HOLDER);
@@ -135,6 +135,28 @@ scenario!(
         cluster.commit(2);
         cluster.wait_for_equal_files();
         cluster.expect_branches(&["pack started"]);
+    }
+);
+
+scenario!(
+    #[seeds(4, may_miss = 0)]
+    fn a_link_during_the_mark_extends_it(setup: &mut Setup) {
+        let cluster = setup.start_voters(3);
+        cluster.commit(6);
+        cluster.unlink_object(HOLDER);
+        cluster.set("pack.rate", "1");
+        let pack = cluster.start_pack();
+        let is_marking =
+            |cluster: &Scenario| cluster.ledger().says(cluster.master()).phase == "mark";
+        cluster.wait_until("the master marks", is_marking);
+        cluster.begin_link_without_load(HOLDER);
+        cluster.wait_for_client(HOLDER);
+        cluster.expect("the mark outlasts the commit", is_marking(cluster));
+        cluster.set("pack.rate", "default");
+        cluster.wait_for_switch(pack);
+        cluster.commit(2);
+        cluster.wait_for_equal_files();
+        cluster.expect_branches(&["generation switch"]);
     }
 );
 

@@ -419,7 +419,9 @@ impl Rebase {
             Ok(at_cut) => at_cut,
             Err(error) => return self.on_own_file_unreadable(error.to_string(), shared, cx),
         };
-        if record.cut_seq > Seq(0) && at_cut.is_some_and(|tip| tip.chain == record.cut_chain) {
+        let has_cut =
+            record.cut_seq > Seq(0) && at_cut.is_some_and(|tip| tip.chain == record.cut_chain);
+        if has_cut && !mutant!(TailLeftOut) {
             cx.file.raise_committed_seq(record.cut_seq);
             cx.file.set_next_file(NextGenerationFile::new(base, removed, cx.now));
             // The sessions must learn what is committed before the new file shows it.

@@ -243,7 +243,6 @@ fn emit_if_complete_and_awaited(cx: &mut Context) {
 }
 
 fn rechain_on_core(bytes_max: u64, cx: &mut Context) {
-    let is_left_out = next_is_elected(cx) && mutant!(TailLeftOut);
     let Some(next) = &mut cx.file.next_file else { return };
     let Holder::Core(shelf) = &mut next.holder else { return };
     let offset = shelf.tip().offset;
@@ -253,7 +252,7 @@ fn rechain_on_core(bytes_max: u64, cx: &mut Context) {
     next.is_behind &= tip.seq < cx.file.shelf.tip().seq;
     // Indexes the file step by step, so that little is left to do at the flip.
     shelf.index_to(cx.file.committed.min(tip.seq));
-    if rechained.bytes.is_empty() || is_left_out {
+    if rechained.bytes.is_empty() {
         return;
     }
     next.last_rechain_time = cx.now;
