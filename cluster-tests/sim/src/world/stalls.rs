@@ -21,7 +21,8 @@ const SHORT_STALLS: usize = 12;
 
 impl World {
     pub(super) fn last_stalls(&mut self) {
-        if !self.options.pulses || self.options.faults || self.options.hindrance.is_some() {
+        let has_other_end = self.options.hindrance.is_some() || self.options.busy.is_some();
+        if !self.options.pulses || self.options.faults || has_other_end {
             return;
         }
         // The election that ends a pack would be taken for a replacement of the master.
