@@ -10,11 +10,20 @@ use crate::types::Chain;
 
 const WRITE_BUFFER_BYTES: u64 = 1 << 20;
 /// Bytes written between two syncs of a base, on a node that also syncs commits. A commit may wait for this much I/O,
-/// and for as much as the clients themselves have written since the last sync. Without that part, a disk with slow syncs
-/// would let the clients write more than the job.
+/// and for as much as the clients themselves have written since the last sync. Without that part, a disk with slow
+/// syncs would let the clients write more than the job.
 const SYNC_INTERVAL_BYTES: u64 = 256 << 10;
 /// The same at most, and while nothing is committed. Only the first commit may wait for this much.
 const IDLE_SYNC_INTERVAL_BYTES: u64 = 4 << 20;
+/// Beside large commits, the job writes up to this much more between two syncs, so that it gains quickly.
+const GAIN_BYTES_MAX: u64 = 768 << 10;
+
+/// The bytes to write before the next sync, if clients have committed so many since the last one.
+fn sync_interval_beside(committed_bytes: u64) -> u64 {
+    let committed_bytes = committed_bytes.min(IDLE_SYNC_INTERVAL_BYTES);
+    let gain_bytes = GAIN_BYTES_MAX.min(2 * committed_bytes);
+    (SYNC_INTERVAL_BYTES + committed_bytes + gain_bytes).min(IDLE_SYNC_INTERVAL_BYTES)
+}
 
 /// A file that is written from its beginning to its end.
 pub(super) struct PackOutputWriter {
@@ -124,8 +133,7 @@ impl PackOutputWriter {
             self.file.sync()?;
             self.unsynced_bytes = 0;
             if !self.is_idle {
-                let bytes = SYNC_INTERVAL_BYTES.saturating_add(self.take_committed_bytes());
-                self.sync_interval_bytes = bytes.min(IDLE_SYNC_INTERVAL_BYTES);
+                self.sync_interval_bytes = sync_interval_beside(self.take_committed_bytes());
             }
         }
         Ok(())
