@@ -1,7 +1,7 @@
 //! The master's part of a pack: it marks what the root reaches, and proposes the seal.
 //!
-//! From P on, the master notes the oids that each transaction stores or refers to. So it checks a mark against all later
-//! transactions without reading them, and begins to refuse the dead objects in the same step.
+//! From P on, the master notes the oids that each transaction stores or refers to. So it checks a mark against all
+//! later transactions without reading them, and begins to refuse the dead objects in the same step.
 
 use packmaster_proto::control::command::Kind as CommandKind;
 use packmaster_proto::control::{PackCancel, PackSeal, RestoreSeal};
@@ -27,8 +27,8 @@ pub(super) enum MarkState {
     No,
     /// The master notes what is stored or referred to after `pack_seq`, and waits until that is committed.
     Watching { pack_seq: Seq },
-    /// `garbage_bytes`: the garbage that the index had counted when the job began.
-    Running { job: u64, garbage_bytes: u64, extension: Option<Extension> },
+    /// `file_bytes`, `garbage_bytes`: the length of the file, and the garbage in its index, when the job began.
+    Running { job: u64, file_bytes: u64, garbage_bytes: u64, extension: Option<Extension> },
     /// The pack is to be cancelled. If it still exists after a while, the mark is tried again.
     Failed { retry_timer: RetryTimer },
     /// From now on commits that refer to dead objects are refused.
@@ -58,6 +58,8 @@ impl Stage for MarkState {
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(super) struct Extension {
     count: u32,
+    /// What the earlier rounds have read.
+    pub(super) earlier_bytes: u64,
     from_offset: u64,
     to_offset: u64,
     chase: Chase,
@@ -133,9 +135,9 @@ impl PackRun {
 
     fn start_mark_job(&mut self, mark: MarkJob, extension: Option<Extension>, cx: &mut Context) {
         let job = jobs::start_job(GenerationJob::Mark, Job::Mark(mark), cx);
-        let garbage_bytes = cx.file.shelf().garbage_bytes();
+        let (file_bytes, garbage_bytes) = (cx.file.tip().offset, cx.file.shelf().garbage_bytes());
         self.job_progress = Default::default();
-        self.mark_state.enter(MarkState::Running { job, garbage_bytes, extension });
+        self.mark_state.enter(MarkState::Running { job, file_bytes, garbage_bytes, extension });
     }
 
     fn note_gap_of_extension(&mut self, cx: &Context) {
@@ -233,7 +235,10 @@ impl PackRun {
         let mark =
             MarkJob::extend(cx.file.shelf().name().to_string(), marked, cut_seq).chasing(gap);
         let count = last.map_or(1, |last| last.count + 1);
-        self.start_mark_job(mark, Some(Extension { count, from_offset, to_offset, chase }), cx);
+        let earlier_bytes =
+            last.map_or(0, |last| last.earlier_bytes) + self.job_progress.processed_bytes;
+        let extension = Extension { count, earlier_bytes, from_offset, to_offset, chase };
+        self.start_mark_job(mark, Some(extension), cx);
     }
 
     /// Whether the agreed seal was not made by this master. From the F of its own mark on, a master refuses commits

@@ -83,6 +83,11 @@ impl PackRun {
         {
             return (fetch.done_bytes, fetch.total_bytes);
         }
+        if let MarkState::Running { extension: Some(extension), .. } = &self.mark_state {
+            let moved = self.job_progress.processed_bytes;
+            let total = extension.tail_bytes().max(moved);
+            return (extension.earlier_bytes + moved, extension.earlier_bytes + total);
+        }
         if self.running_jobs().next().is_some() {
             let PackJobProgress { permille, processed_bytes: moved } = self.job_progress;
             let by_share = u128::from(moved) * 1000 / u128::from(permille.clamp(1, 1000));
@@ -98,18 +103,16 @@ impl PackRun {
     /// does the same, reads what is kept again to copy it, writes the base, and reads it back. None if the number can
     /// only be estimated from the progress of the job.
     fn estimated_job_io_bytes(&self, shared: &Shared, cx: &Context) -> Option<u64> {
-        let file = cx.file.tip().offset;
         match (&self.mark_state, &self.build_state) {
             (_, BuildState::Making { base, .. }) if base.is_building() => {
                 let seal =
                     cx.control.pack()?.mark_result.as_ref().filter(|seal| seal.file_bytes != 0)?;
                 Some(seal.file_bytes + 4 * seal.kept_bytes)
             }
-            (MarkState::Running { extension: Some(extension), .. }, _) => {
-                Some(extension.tail_bytes())
-            }
-            (MarkState::Running { .. }, BuildState::Waiting) => {
-                Some(2 * file - shared.garbage.bytes(cx))
+            (MarkState::Running { file_bytes, .. }, BuildState::Waiting) => {
+                // What clients have added since the job began is not read.
+                let live_bytes = cx.file.tip().offset - shared.garbage.bytes(cx);
+                Some(file_bytes + live_bytes.min(*file_bytes))
             }
             _ => None,
         }

@@ -132,7 +132,13 @@ impl PackRun {
         let mark = MarkJob::new(file, Seq(source.seq));
         let job = jobs::start_job(GenerationJob::Mark, Job::Mark(mark), cx);
         self.start_phase(cx.now);
-        self.mark_state.enter(MarkState::Running { job, garbage_bytes: 0, extension: None });
+        let file_bytes = cx.file.tip().offset;
+        self.mark_state.enter(MarkState::Running {
+            job,
+            file_bytes,
+            garbage_bytes: 0,
+            extension: None,
+        });
     }
 
     /// Seals the restore after its mark. `kept`: the objects of the earlier state; None if this node could not read it.
