@@ -138,6 +138,8 @@ fn send_pack_request(client: &Client, verb: PackVerb) -> Result<CtlOutput, Failu
 /// Follows one pack by repeated status requests.
 struct PackProgressWatcher {
     initial_status: Status,
+    /// The size of the old file when it was last seen. Clients enlarge it during the pack.
+    old_file_bytes: u64,
     /// Number of the newest decision seen so far. A status with a lower number is out of date.
     newest_decision_number: u64,
     pack_last_seen_at: Instant,
@@ -152,6 +154,7 @@ impl PackProgressWatcher {
         let now = Instant::now();
         PackProgressWatcher {
             newest_decision_number: initial_status.decisions,
+            old_file_bytes: master_file_bytes(&initial_status),
             initial_status,
             pack_last_seen_at: now,
             last_printed_state: String::new(),
@@ -186,6 +189,7 @@ impl PackProgressWatcher {
             return Ok(Some(self.finished_pack_output(client, now)));
         }
         if let Some(pack) = &now.pack {
+            self.old_file_bytes = self.old_file_bytes.max(master_file_bytes(now));
             self.print_progress(pack);
             return Ok(None);
         }
@@ -216,7 +220,7 @@ impl PackProgressWatcher {
     }
 
     fn finished_pack_output(&self, client: &Client, now: &Status) -> CtlOutput {
-        let old = master_file_bytes(&self.initial_status);
+        let old = self.old_file_bytes;
         let new = master_file_bytes(now);
         let generation = now.generation_number();
         let waited_ms = fetch_client_wait_ms(client, now.epoch);
@@ -403,6 +407,14 @@ mod tests {
             "generation 2 is current (epoch 8): the data file was 3.0 KiB and is now 1.5 KiB\n\
              clients waited 12.0 ms for the switch"
         );
+    }
+
+    #[test]
+    fn the_old_size_includes_what_was_committed_during_the_pack() {
+        let mut grown = packing(12);
+        grown.heard.get_mut(&NodeId(1)).unwrap().beat.file_bytes = 9 << 10;
+        let answer = wait(vec![view(1, 7, 10), packing(11), grown, view(2, 8, 13)]).unwrap();
+        assert!(answer.text.contains("was 9.0 KiB and is now 1.5 KiB"), "{}", answer.text);
     }
 
     #[test]
