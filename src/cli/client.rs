@@ -131,13 +131,23 @@ impl Client {
     /// Connects to `node`. A client with a certificate bypasses the relay, since the certificate may grant more rights
     /// than the user has on the local socket.
     pub(crate) fn greet(&self, node: &str, deadline: Instant) -> Result<Stream, GreetingError> {
+        let began = Instant::now();
         if self.credentials.is_empty()
             && let Some(socket) = &self.relay_socket
             && let Some(stream) = greeting::connect_through_relay(socket, node, deadline)
         {
             return Ok(stream);
         }
-        greet(node, deadline, &self.credentials).map(|(stream, _)| stream)
+        // A node that does not relay says so at once. One that has tried in vain leaves a user who needs no
+        // certificate.
+        let has_relay_timed_out = began.elapsed() >= greeting::LOCAL_TIMEOUT;
+        match greet(node, deadline, &self.credentials) {
+            Err(GreetingError::TurnedAway(_)) if has_relay_timed_out => Err(GreetingError::Failed(
+                "the node on this host has not reached it in time; the link may be slow or full"
+                    .into(),
+            )),
+            greeted => greeted.map(|(stream, _)| stream),
+        }
     }
 
     pub(super) fn with_timeout(self, timeout: Duration) -> Client {
