@@ -268,8 +268,8 @@ impl Controller {
     }
 
     /// Starts the election of the new generation when a majority is ready, the master is ready or can hand over, and
-    /// the slow nodes had their time. A node that still gains on the clients is waited for. Returns true if the election is
-    /// due, even if it still waits for the end of a pause or for the handover.
+    /// the slow nodes had their time. A node that still gains on the clients is waited for. Returns true if the
+    /// election is due, even if it still waits for the end of a pause or for the handover.
     fn fence_for_switch_if_ready(
         &mut self,
         view: &ControllerView<'_>,

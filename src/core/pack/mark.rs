@@ -4,8 +4,8 @@
 //! that of a new mark at (P, F), which can keep *less* than an earlier one. So the mark keeps three sets apart:
 //!
 //! * *Reached:* what the root reaches as of P. It never changes.
-//! * *Stored:* the other objects that were stored since P. Their references are in their transactions, so they are never
-//!   read. The references of all their versions count.
+//! * *Stored:* the other objects that were stored since P. Their references are in their transactions, so they are
+//!   never read. The references of all their versions count.
 //! * *Relinked:* garbage as of P that was referred to since and not stored, and what that reaches. Only this needs a
 //!   walk. Once an object of it is stored, its former references no longer count, and the walk begins again.
 //!

@@ -1,7 +1,7 @@
 //! One pass of re-chaining as a job: appends transactions of the current file to the next generation's file.
 //!
-//! The job has the next file for the time of the pass, and returns it durable. The core decides how far a pass goes, and
-//! re-chains short rests itself (`local_file::follow`).
+//! The job has the next file for the time of the pass, and returns it durable. The core decides how far a pass goes,
+//! and re-chains short rests itself (`local_file::follow`).
 
 use super::output::PackOutputWriter;
 use super::pace::GapMeter;

@@ -1,6 +1,6 @@
-//! The end of a run whose clients never pause. One stores much, in commits of one size, and another makes small commits.
-//! Beside them the cluster has to do one [`BusyWork`]. Nothing is broken, and all speeds and sizes have the proportions
-//! that they have in production.
+//! The end of a run whose clients never pause. One stores much, in commits of one size, and another makes small
+//! commits. Beside them the cluster has to do one [`BusyWork`]. Nothing is broken, and all speeds and sizes have the
+//! proportions that they have in production.
 //!
 //! * **WorkEnds:** the work ends within a bound that follows from the bytes and the speeds. The status reports a node
 //!   that cannot gain on the clients, and no other one.

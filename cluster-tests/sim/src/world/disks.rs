@@ -46,7 +46,8 @@ impl World {
         let bytes: u64 = process.tasks.iter().map(background_bytes).sum();
         assert!(
             bytes <= bytes_max,
-            "violated BackgroundIsBounded: {bytes} bytes for the next file of n{} wait ahead of its commits; {bytes_max} are allowed",
+            "violated BackgroundIsBounded: {bytes} bytes for the next file of n{} wait ahead of its commits; \
+             {bytes_max} are allowed",
             node + 1
         );
     }

@@ -405,7 +405,8 @@ impl Rebase {
 
     // ---- the transactions after the cut ----
 
-    /// Lets the open base follow this node's file, so that it gets the transactions after the cut. Then the flip follows.
+    /// Lets the open base follow this node's file, so that it gets the transactions after the cut. Then the flip
+    /// follows.
     fn adopt_base(
         &mut self,
         base: Shelf,

@@ -65,7 +65,7 @@ impl Chases {
         match (before, self.outrun()) {
             (None, Some(outrun)) => {
                 slog::warn!(cx.log, "this node cannot catch up with the clients";
-                "chase" => outrun.chase().as_str_name(), "why" => Shortfall::of(&outrun).rates_text(),
+                "work" => ?outrun.chase(), "why" => Shortfall::of(&outrun).rates_text(),
                 "gap_bytes" => outrun.gap_bytes)
             }
             (Some(_), None) => slog::info!(cx.log, "clients no longer outrun this node"),
