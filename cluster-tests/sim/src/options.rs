@@ -563,7 +563,8 @@ impl Options {
         let disk = mb(disks_mb[(variant % 3) as usize]);
         Options {
             busy: Some(work),
-            nodes: if needs_no_slave && variant % 4 == 1 { 1 } else { 3 },
+            // The ledger learns the states for a restore from the messages between nodes.
+            nodes: if needs_no_slave && work != Restore && variant % 4 == 1 { 1 } else { 3 },
             witness: needs_no_slave && variant % 4 == 3,
             spares: usize::from(work == BusyWork::Join),
             physics: Some(ThroughputLimits { disk, large_permille: 0, ..ThroughputLimits::FAST }),
