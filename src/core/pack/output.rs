@@ -1,4 +1,7 @@
 //! Where the bytes of a new base go: into its file, or only into a hash.
+//!
+//! On a node, the bytes are synced in intervals, since one sync at the end would delay the syncs of commits for
+//! seconds. The disk writes one interval while the job prepares the next. So the sync comes just before the next write.
 
 use std::sync::Arc;
 
@@ -18,9 +21,12 @@ const IDLE_SYNC_INTERVAL_BYTES: u64 = 4 << 20;
 /// Beside large commits, the job writes up to this much more between two syncs, so that it gains quickly.
 const GAIN_BYTES_MAX: u64 = 768 << 10;
 
-/// The bytes to write before the next sync, if clients have committed so many since the last one.
+/// A large commit widens the following intervals too, each by this fraction less. Small commits wait that long for the
+/// large ones anyway.
+const COMMITTED_BYTES_DECAY: u64 = 8;
+
+/// The bytes to write before the next sync, if clients have recently committed so many between two syncs.
 fn sync_interval_beside(committed_bytes: u64) -> u64 {
-    let committed_bytes = committed_bytes.min(IDLE_SYNC_INTERVAL_BYTES);
     let gain_bytes = GAIN_BYTES_MAX.min(2 * committed_bytes);
     (SYNC_INTERVAL_BYTES + committed_bytes + gain_bytes).min(IDLE_SYNC_INTERVAL_BYTES)
 }
@@ -34,6 +40,8 @@ pub(super) struct PackOutputWriter {
     checksum: RunningChecksum,
     unsynced_bytes: u64,
     sync_interval_bytes: u64,
+    /// The most that clients have recently committed between two syncs.
+    recently_committed_bytes: u64,
     /// The current file of the node, and its length at the last sync.
     current_file: Option<(Arc<dyn DiskFile>, u64)>,
     /// Nothing was committed since the job began.
@@ -51,6 +59,7 @@ impl PackOutputWriter {
             checksum: RunningChecksum::new(),
             unsynced_bytes: 0,
             sync_interval_bytes: SYNC_INTERVAL_BYTES,
+            recently_committed_bytes: 0,
             current_file: None,
             is_idle: false,
             second_pass_hash_and_end: None,
@@ -94,7 +103,8 @@ impl PackOutputWriter {
         self.checksum.push(bytes);
         // A long record must not reach the disk in one piece.
         for piece in bytes.chunks(SYNC_INTERVAL_BYTES as usize) {
-            let unsynced_room = self.sync_interval_bytes.saturating_sub(self.unsynced_bytes);
+            let unsynced_bytes = if self.is_sync_due() { 0 } else { self.unsynced_bytes };
+            let unsynced_room = self.sync_interval_bytes - unsynced_bytes;
             if self.buf.len() as u64 >= WRITE_BUFFER_BYTES.min(unsynced_room) {
                 self.flush()?;
             }
@@ -111,32 +121,42 @@ impl PackOutputWriter {
     pub fn flush(&mut self) -> Result<(), DiskError> {
         match &mut self.second_pass_hash_and_end {
             Some((hash, _)) => hash.update(&self.buf),
-            None => {
-                self.file.write_at(self.buffer_start_offset, &self.buf)?;
-                if self.sync_interval_bytes > WRITE_BUFFER_BYTES
-                    && self.current_file.is_some()
-                    && !self.buf.is_empty()
-                {
-                    // The disk works while the next buffer is filled, and the sync has less to wait for.
-                    self.file.start_writing(self.buffer_start_offset, self.buf.len() as u64);
-                }
-                self.unsynced_bytes += self.buf.len() as u64;
-            }
+            None => self.write_buffer()?,
         }
         self.buffer_start_offset = self.end();
         self.buf.clear();
+        Ok(())
+    }
+
+    fn is_sync_due(&self) -> bool {
+        self.unsynced_bytes >= self.sync_interval_bytes
+    }
+
+    fn write_buffer(&mut self) -> Result<(), DiskError> {
         if self.is_idle && self.take_committed_bytes() > 0 {
             (self.is_idle, self.sync_interval_bytes) = (false, SYNC_INTERVAL_BYTES);
         }
-        // A single sync at the end would occupy the disk for seconds, and delay the syncs of commits.
-        if self.unsynced_bytes >= self.sync_interval_bytes {
+        if self.is_sync_due() {
             self.file.sync()?;
             self.unsynced_bytes = 0;
             if !self.is_idle {
-                self.sync_interval_bytes = sync_interval_beside(self.take_committed_bytes());
+                self.fit_interval_to_commits();
             }
         }
+        self.file.write_at(self.buffer_start_offset, &self.buf)?;
+        if self.current_file.is_some() && !self.buf.is_empty() {
+            self.file.start_writing(self.buffer_start_offset, self.buf.len() as u64);
+        }
+        self.unsynced_bytes += self.buf.len() as u64;
         Ok(())
+    }
+
+    fn fit_interval_to_commits(&mut self) {
+        let before = self.recently_committed_bytes;
+        let committed_bytes = self.take_committed_bytes().min(IDLE_SYNC_INTERVAL_BYTES);
+        self.recently_committed_bytes =
+            committed_bytes.max(before - before / COMMITTED_BYTES_DECAY);
+        self.sync_interval_bytes = sync_interval_beside(self.recently_committed_bytes);
     }
 
     /// By how much the current file has changed its length since the last call.
@@ -161,5 +181,48 @@ impl PackOutputWriter {
         let (hash, end) = self.second_pass_hash_and_end.take()?;
         self.buffer_start_offset = end;
         Some(Chain(hash.finalize().into()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Mutex;
+
+    use super::*;
+    use crate::storage::Disk;
+    use crate::storage::layer::FileLayer;
+    use crate::storage::mem::MemDisk;
+
+    /// Records its length at each sync.
+    struct SyncedLengths(Arc<dyn DiskFile>, Mutex<Vec<u64>>);
+
+    impl FileLayer for SyncedLengths {
+        fn file(&self) -> &dyn DiskFile {
+            &*self.0
+        }
+
+        fn on_sync(&self) -> Result<(), DiskError> {
+            self.1.lock().unwrap().push(self.0.len()?);
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn a_large_commit_widens_the_intervals_for_a_while() {
+        let disk = MemDisk::new();
+        let current = disk.create("current").unwrap();
+        let next = Arc::new(SyncedLengths(disk.create("next").unwrap(), Mutex::new(vec![0])));
+        let mut output = PackOutputWriter::new(next.clone());
+        output.sync_beside_commits(current.clone(), u64::MAX);
+        for piece in 0..3000 {
+            if piece == 100 {
+                current.write_at(0, &vec![1; 1 << 20]).unwrap();
+            }
+            output.push(&[2; 16 << 10]).unwrap();
+        }
+        let lengths = next.1.lock().unwrap();
+        let kib = Vec::from_iter(lengths.windows(2).map(|pair| (pair[1] - pair[0]) >> 10));
+        assert_eq!(kib[..10], [256, 256, 256, 256, 256, 256, 256, 2048, 1920, 1808]);
+        assert!(kib[7..].is_sorted_by(|a, b| a >= b) && kib[kib.len() - 1] <= 272, "{kib:?}");
     }
 }
