@@ -33,6 +33,7 @@ pub(crate) mod reads;
 mod requests;
 mod sessions;
 mod turns;
+pub mod waits;
 pub mod wire;
 
 #[cfg(test)]

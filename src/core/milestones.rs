@@ -50,7 +50,7 @@ pub enum DurusCommandKind {
 /// Why a client has to repeat its transaction.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum ConflictCause {
-    /// Another commit has changed an object that this one writes.
+    /// Another commit has changed an object that this one writes, or a turn protects it and memory is short.
     Write,
     /// Another commit has changed an object that the client may have read.
     Read,

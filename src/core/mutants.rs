@@ -447,7 +447,10 @@ mutants! {
     MasterWithoutRoomBuilds: "a master without room for its base hands over at the switch", "design";
     TurnCoversCache: "a turn at first protects only the objects of the client's conflicts", "packmaster 0.6.0";
     TurnNeverWidens: "a turn widens after a missed object has failed the attempt", "design";
-    WideTurnsUnlimited: "wide turns take at most a fifth of the time", "packmaster 0.6.0";
+    WideTurnsUnlimited: "wide turns delay others for at most a fifth of the time", "packmaster 0.6.0";
+    ShareAwaited: "an attempt begins without its wide turn if the share of the time is used up", "packmaster 0.7.0";
+    DelayedCommitKeepsRoom: "a delayed commit gives up its memory if a turn's client needs it", "packmaster 0.7.0";
+    RoomWaitUntold: "a node or proxy tells the master that a turn's client waits for memory", "packmaster 0.7.0";
     ProgressTakenForWaiting: "a turn that was too short grows if its client was making progress", "packmaster 0.6.0";
     BaseKeptOnFullDisk: "a node gives up an unfinished base when a write finds no space", "packmaster 0.6.0";
     OlderFileKeptOnFullDisk: "a node gives up older files when a write finds no space", "packmaster 0.6.0";

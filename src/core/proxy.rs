@@ -248,6 +248,12 @@ impl Proxy {
         self.memory_limit = limit;
     }
 
+    /// For the simulator: the clients that this proxy keeps waiting.
+    #[doc(hidden)]
+    pub fn waits(&self) -> Vec<crate::durus::waits::Wait> {
+        self.enrollment.sessions.memory_waits()
+    }
+
     /// For the simulator, whose commits are small. It holds until the cluster forgets this proxy.
     #[doc(hidden)]
     pub fn with_large_commit_threshold(mut self, bytes: u64) -> Proxy {

@@ -3,6 +3,7 @@
 //! * Two clients starve, and take an attempt turn. What they have had conflicts over need not be what they write.
 //! * No turn expires: the clients are prompt, and their turns long enough. So a wait in a circle never ends.
 //! * A client uses only the object that it writes, but may have the other one in its cache.
+//! * Under a memory limit, there is room for the data of one commit at a time.
 
 use stateright::{Model, Property};
 
@@ -24,6 +25,10 @@ pub enum Rule {
     RivalsTakeTurns,
     /// An attempt turn does not hold back the commit of an older one.
     OlderTurnWins,
+    /// A commit that an attempt turn holds back is refused if the client of an attempt turn needs its room.
+    HeldCommitGivesUpRoom,
+    /// A commit turn ends if its client needs the room of a commit that is held back.
+    CommitTurnEndsWithoutRoom,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -50,6 +55,7 @@ struct Client {
     phase: Phase,
     /// What has changed since the client was last told.
     changed: u8,
+    /// The commit has been without its commit turn, because it was held or lacked room.
     was_held: bool,
 }
 
@@ -59,6 +65,7 @@ pub struct State {
     /// The clients with attempt turns, the oldest first.
     attempt_turns: Vec<usize>,
     commit_turn: Option<usize>,
+    has_memory_limit: bool,
 }
 
 pub type TurnQueue = ProtocolModel<(), Rule>;
@@ -91,6 +98,12 @@ impl TurnQueue {
         self.is_held_by_attempt(who, state) || other.unwrap_or(0) & state.clients[who].written != 0
     }
 
+    fn must_give_up_room(&self, who: usize, state: &State) -> bool {
+        self.on(Rule::HeldCommitGivesUpRoom)
+            && self.is_held_by_attempt(who, state)
+            && state.attempt_turns.iter().any(|it| state.lacks_room(*it))
+    }
+
     fn has_running_rival(&self, who: usize, state: &State) -> bool {
         let threatens = |writer: usize, reader: usize| {
             state.clients[writer].contested.unwrap_or(0) & state.clients[reader].cached != 0
@@ -108,7 +121,10 @@ impl TurnQueue {
                 let is_alone = state.attempt_turns.iter().all(|it| *it == who);
                 are_turns_free && (is_alone || self.on(Rule::CommitTurnBeginsAtOnce))
             }
-            Phase::Held => !self.is_held(who, state),
+            Phase::Held => !self.is_held(who, state) || self.must_give_up_room(who, state),
+            Phase::Sends if state.lacks_room(who) => {
+                state.commit_turn == Some(who) && self.on(Rule::CommitTurnEndsWithoutRoom)
+            }
             Phase::Works | Phase::Sends => true,
             Phase::Stored | Phase::Aborted | Phase::Refused => false,
         }
@@ -141,6 +157,11 @@ impl State {
         self.commit_turn.take_if(|it| *it == who);
     }
 
+    fn lacks_room(&self, who: usize) -> bool {
+        let is_room_taken = self.clients.iter().any(|client| client.phase == Phase::Held);
+        self.has_memory_limit && is_room_taken && self.clients[who].phase == Phase::Sends
+    }
+
     fn has_ended(&self, who: usize) -> bool {
         matches!(self.clients[who].phase, Phase::Stored | Phase::Aborted | Phase::Refused)
     }
@@ -155,11 +176,14 @@ impl Model for TurnQueue {
         let mut states = Vec::new();
         for first in possible_clients(true) {
             for second in possible_clients(true) {
-                states.extend(possible_clients(false).into_iter().map(|third| State {
-                    clients: [first, second, third],
-                    attempt_turns: Vec::new(),
-                    commit_turn: None,
-                }));
+                for third in possible_clients(false) {
+                    states.extend([false, true].map(|has_memory_limit| State {
+                        clients: [first, second, third],
+                        attempt_turns: Vec::new(),
+                        commit_turn: None,
+                        has_memory_limit,
+                    }));
+                }
             }
         }
         states
@@ -186,8 +210,12 @@ impl Model for TurnQueue {
                 state.commit_turn = Some(who);
                 state.tell(who);
             }
+            Phase::Sends if state.lacks_room(who) => {
+                (state.commit_turn, state.clients[who].was_held) = (None, true)
+            }
+            Phase::Held if self.is_held(who, &state) => state.end(who, Phase::Refused),
             Phase::Sends if self.is_held(who, &state) => {
-                state.clients[who].was_held = self.is_held_by_attempt(who, &state);
+                state.clients[who].was_held |= self.is_held_by_attempt(who, &state);
                 state.clients[who].phase = Phase::Held;
                 state.commit_turn.take_if(|it| *it == who && self.on(Rule::HeldCommitEndsItsTurn));
             }

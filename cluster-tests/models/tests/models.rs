@@ -630,6 +630,8 @@ fn turns_of_several_clients_are_exact_and_delay_only_rivals() {
         (HeldCommitEndsItsTurn, "OnlyRivalsWait"),
         (RivalsTakeTurns, "NoneStarves"),
         (OlderTurnWins, "NoDeadlock"),
+        (HeldCommitGivesUpRoom, "NoDeadlock"),
+        (CommitTurnEndsWithoutRoom, "NoDeadlock"),
     ] {
         fall("turn queue", TurnQueue::new(()).without(rule), property);
     }

@@ -69,6 +69,8 @@ pub struct Client {
     pub id: u64,
     pub connection: Option<Connection>,
     wait: Wait,
+    /// The last thing that the client has done was to end a transaction, by a commit that was stored or not.
+    has_ended_transaction: bool,
     cache: BTreeMap<u64, (Tag, Object)>,
     pool: Vec<u64>,
     /// The number of oids that the client has asked for.
@@ -153,6 +155,7 @@ impl Client {
             id,
             connection: None,
             wait: Wait::Nothing,
+            has_ended_transaction: true,
             cache: BTreeMap::new(),
             pool: Vec::new(),
 
@@ -333,6 +336,7 @@ impl Client {
     fn answered(&mut self, answer: &[u8], book: &mut ClientLog) -> Result<(), String> {
         let session = self.connection.as_ref().expect("the client is connected").session;
         let wait = std::mem::replace(&mut self.wait, Wait::Nothing);
+        self.has_ended_transaction = wait == Wait::CommitEnd;
         match wait {
             Wait::Nothing => return Err(format!("an unexpected answer: {answer:?}")),
             Wait::Version => {
@@ -558,7 +562,10 @@ impl Client {
                 self.wait = Wait::CommitEnd;
                 return Next::Say(data);
             }
-            Some(Todo::Decline) => return Next::Say(vec![0; 4]),
+            Some(Todo::Decline) => {
+                self.has_ended_transaction = true;
+                return Next::Say(vec![0; 4]);
+            }
             Some(Todo::Oids) => return self.ask_for_oids(NEW_AT_ONCE),
             Some(Todo::Root) => return self.commit(0),
             Some(Todo::Sync) => {

@@ -191,6 +191,8 @@ pub enum SlowJob {
     HasWarmCache,
     /// It works through many objects, each of which others change.
     UsesManyObjects,
+    /// Several such jobs store large commits under memory limits (`world::uploads`).
+    Uploads,
 }
 
 /// What makes crowded disks harder (`world::crowded`).
@@ -521,8 +523,8 @@ impl Options {
     pub fn with_slow_job(job: SlowJob) -> Options {
         Options {
             slow_job: Some(job),
-            // As shipped, since the job may have to wait for its share of the time.
-            wait_max_ms: if job == SlowJob::UsesManyObjects {
+            // As shipped, since it limits the length of a turn.
+            wait_max_ms: if matches!(job, SlowJob::UsesManyObjects | SlowJob::Uploads) {
                 60_000
             } else {
                 Options::default().wait_max_ms
@@ -533,6 +535,21 @@ impl Options {
             faults_ms: 500,
             last_pack_permille: 0,
             ..Options::default()
+        }
+    }
+
+    /// Like `with_slow_job`, with uploads. The memory of the nodes, of the proxy or of all has room for one of them.
+    pub fn with_uploads(seed: u64) -> Options {
+        let nodes = if seed.is_multiple_of(2) { 1 } else { 3 };
+        let (tight, ample) =
+            (crate::world::UPLOAD_BYTES * 3 / 2, crate::physics::TRANSACTION_BYTES_MAX);
+        let (of_nodes, of_proxy) =
+            [(tight, tight), (tight, ample), (ample, tight)][(seed % 3) as usize];
+        Options {
+            nodes,
+            physics: Some(ThroughputLimits { large_permille: 0, ..ThroughputLimits::FAST }),
+            commit_bytes_by_host: [vec![of_nodes; nodes], vec![of_proxy]].concat(),
+            ..Options::with_slow_job(SlowJob::Uploads)
         }
     }
 

@@ -56,6 +56,8 @@ mod sound;
 mod stalls;
 mod starving;
 mod truth;
+mod uploads;
+mod waits;
 mod words;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -69,6 +71,7 @@ use packmaster_proto::control::PeerMessage;
 
 use self::events::Event;
 use self::host::{Clocks, Host, Link, Process};
+pub(crate) use self::uploads::UPLOAD_BYTES;
 use super::admin_requests::AdminRequests;
 use super::client::Client;
 use super::client_log::{ClientLog, Tag};
@@ -111,6 +114,7 @@ pub struct World {
     /// The requests of administrators that are not answered yet, by number.
     open_requests: BTreeMap<u64, requests::OpenRequest>,
     busy: busy::BusyClients,
+    waits: waits::WaitChecker,
     claims: claims::ClaimChecker,
     memory: memory::CommitWatch,
     copies: copies::Copies,
@@ -272,6 +276,7 @@ impl World {
             askers: AdminRequests::default(),
             open_requests: BTreeMap::new(),
             busy: Default::default(),
+            waits: Default::default(),
             claims: claims::ClaimChecker::new(seed),
             memory: Default::default(),
             copies: copies::Copies::default(),
@@ -464,6 +469,7 @@ impl World {
         self.book.now_us = at;
         self.handle(event);
         self.check_claims_if_due();
+        self.check_waits_if_due();
         self.events += 1;
         assert!(self.events < EVENTS_MAX, "violated Liveness: the cluster never becomes idle");
         true

@@ -449,7 +449,7 @@ impl Node {
                 contested: (session & 2 != 0).then(|| vec![0; 8].into()),
                 client: session.to_string(),
             }),
-            7 => Ask::Release(pb::Release { session }),
+            7 => Ask::Release(pb::Release { session, awaits_room: session % 2 == 1 }),
             _ => Ask::Commit(pb::Commit {
                 commit_id: Bytes::copy_from_slice(&[script.byte(); 16]),
                 session,

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::sessions::Sessions;
 use super::sessions::session::CommitInFlight;
+use super::waits::WaitTally;
 use crate::types::{ConnId, Now, Oid};
 
 /// Greatest number of objects in one tally.
@@ -81,6 +82,8 @@ pub struct ActivityCounters {
     pub conflicts: FrequentOids,
     pub loads_by_oid: FrequentOids,
     pub writes_by_oid: FrequentOids,
+    /// The waits for the memory of this process, and on a node also for that of its proxies.
+    pub memory_waits: WaitTally,
 }
 
 impl ActivityCounters {
@@ -223,8 +226,13 @@ impl Sessions {
     /// On a proxy: what was counted since the last call. Ends the count if it is not wanted any more.
     pub fn take_activity_report(&mut self, is_wanted: bool) -> Option<Counted> {
         self.activity_counters.take_if(|_| !is_wanted);
-        let ActivityCounters { counts_by_client, conflicts, loads_by_oid: loads, writes_by_oid } =
-            self.activity_counters.as_deref_mut()?;
+        let ActivityCounters {
+            counts_by_client,
+            conflicts,
+            loads_by_oid: loads,
+            writes_by_oid,
+            memory_waits,
+        } = self.activity_counters.as_deref_mut()?;
         let short = |count: u64| u32::try_from(count).unwrap_or(u32::MAX);
         let tallies = [writes_by_oid, conflicts, loads].map(take);
         let each_max = COUNTED_OIDS_MAX / tallies.len();
@@ -243,12 +251,21 @@ impl Sessions {
             loads: short(sum(|client| &mut client.loads)),
             written_bytes: sum(|client| &mut client.written_bytes),
             objects: objects.collect(),
+            memory_waits: memory_waits.take_memory_waits(),
         })
     }
 
-    /// On a node: adds the objects that a proxy has counted.
-    pub fn add_proxy_hot_objects(&mut self, objects: &[HotObject]) {
+    pub(super) fn count_memory_waits(&mut self, now: Now) {
+        let waits = self.activity_counters.is_some().then(|| self.memory_waits());
+        if let Some((activity, waits)) = self.activity_counters.as_mut().zip(waits) {
+            activity.memory_waits.observe(waits, now);
+        }
+    }
+
+    /// On a node: adds the objects and the waits that a proxy has counted.
+    pub fn add_proxy_counts(&mut self, Counted { objects, memory_waits, .. }: &Counted) {
         let Some(activity) = &mut self.activity_counters else { return };
+        activity.memory_waits.add_memory_waits(memory_waits);
         let by = |count: fn(&HotObject) -> u32| {
             objects.iter().map(move |object| (Oid(object.oid), count(object)))
         };

@@ -81,6 +81,12 @@ struct Claim<K> {
     is_granted: bool,
 }
 
+impl<K> Claim<K> {
+    fn is_long(&self, greatest: u64) -> bool {
+        self.bytes > greatest / 16
+    }
+}
+
 impl<K> Default for CommitRoom<K> {
     fn default() -> Self {
         CommitRoom { claims: VecDeque::new() }
@@ -103,14 +109,22 @@ impl<K: Copy + PartialEq> CommitRoom<K> {
         self.claims.retain(|claim| claim.key != key);
     }
 
+    /// The commits that wait, each with the oldest one that has the room which it needs.
+    pub fn waiting_claims(&self, greatest: u64) -> impl Iterator<Item = (K, K)> {
+        self.claims.iter().filter(|claim| !claim.is_granted).filter_map(move |claim| {
+            let is_holder = |other: &&Claim<K>| {
+                other.is_granted && other.is_long(greatest) == claim.is_long(greatest)
+            };
+            Some((claim.key, self.claims.iter().find(is_holder)?.key))
+        })
+    }
+
     /// Gives room to the commits whose turn it is, and returns them. `greatest` is `MemoryLimit::commit_bytes`.
     pub fn grant(&mut self, greatest: u64) -> Vec<K> {
         let mut granted = Vec::new();
         for (is_long, room) in [(true, greatest), (false, greatest / 4)] {
             let mut taken = 0u64;
-            for claim in
-                self.claims.iter_mut().filter(|claim| (claim.bytes > greatest / 16) == is_long)
-            {
+            for claim in self.claims.iter_mut().filter(|claim| claim.is_long(greatest) == is_long) {
                 // The first one goes ahead even if the limit has been lowered since its claim.
                 let fits = taken == 0 || taken.saturating_add(claim.bytes) <= room;
                 taken = taken.saturating_add(claim.bytes);
@@ -136,6 +150,7 @@ mod tests {
         }
         assert_eq!(room.grant(1600), ['a', 'd']);
         assert_eq!(room.grant(1600), []);
+        assert_eq!(Vec::from_iter(room.waiting_claims(1600)), [('b', 'a'), ('c', 'a')]);
         room.release('a');
         assert_eq!(room.grant(1600), ['b']);
         room.release('b');

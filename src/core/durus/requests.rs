@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::caches::still_cached::RemovedOidsStillCached;
 use super::sessions::node::UncommittedTail;
 use super::turns::{ClientThread, TurnRequest};
+use super::waits::ClientName;
 use crate::shelf::TxDraft;
 use crate::types::{CommitId, Epoch, Generation, Oid, Seq};
 
@@ -31,6 +32,8 @@ pub enum RequestToMaster {
     Turn(Box<TurnRequest>),
     /// The session does not need its turn any more.
     Release { session: u64 },
+    /// The session has a turn, and cannot read its commit while other commits hold the memory of its node or proxy.
+    AwaitsRoom { session: u64 },
     /// The client has found no root and may create one. Answer: `Root`.
     FirstRoot { session: u64 },
     /// The session has ended: its unused oids are free.
@@ -58,6 +61,9 @@ pub struct ForwardedCommit {
     /// Oids that a proxy has given to the session from its own block.
     pub claimed: Vec<Oid>,
     pub client_thread: Option<ClientThread>,
+    pub client_name: ClientName,
+    /// Other long commits may have to wait for this one's memory at its node or proxy.
+    pub holds_room: bool,
     pub form: CommitForm,
 }
 
@@ -72,10 +78,11 @@ pub enum CommitForm {
 }
 
 /// What the master must know of a commit to make room for it. Zeros come from a version before 0.7.0.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Announcement {
     pub session: u64,
     pub bytes: u64,
+    pub client_name: ClientName,
 }
 
 impl ForwardedCommit {
@@ -93,6 +100,8 @@ pub struct TurnGrant {
     /// The changes that the request has asked for. None if there are none or too many, or the master is older than
     /// 0.5.0. The session then waits until `seq` is visible.
     pub tail: Option<UncommittedTail>,
+    /// Wide turns have used up their share of the time, so the attempt has no turn.
+    pub is_declined: bool,
 }
 
 /// The master's answer to a `RequestToMaster`.

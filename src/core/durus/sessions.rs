@@ -46,7 +46,6 @@ pub(super) mod saved_waits;
 pub(super) mod session;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
@@ -62,6 +61,7 @@ use super::reads::snapshots::SnapshotLosses;
 use super::requests::RequestToMaster;
 use super::turns::LastCollision;
 use super::turns::delayed_syncs::DelayedSync;
+use super::waits::ClientName;
 use crate::delays::CONFLICT_SHOWN_MS;
 use crate::types::{BootId, CommitId, ConnId, Generation, Now, Oid, Seq};
 
@@ -84,7 +84,7 @@ pub struct Sessions {
     pub(super) sessions: BTreeMap<ConnId, Session>,
     /// The sessions that have got an attempt turn, and have neither ended it nor been overtaken.
     pub(super) attempt_turn_holders: BTreeSet<ConnId>,
-    pub(super) client_names: BTreeMap<ConnId, Arc<str>>,
+    pub(super) client_names: BTreeMap<ConnId, ClientName>,
     pub(super) last_collision: LastCollision,
     /// The master has changed since the last tick, and knows no turns.
     pub(super) must_request_turns_again: bool,
@@ -147,6 +147,18 @@ impl Sessions {
         Sessions { client_names: earlier.client_names.clone(), ..self }
     }
 
+    /// Sets or removes the name under which the status and `ctl top` show a client that waits, or is waited for.
+    pub fn set_client_name(&mut self, conn: ConnId, name: Option<String>) {
+        match name {
+            Some(name) => self.client_names.insert(conn, name.into()),
+            None => self.client_names.remove(&conn),
+        };
+    }
+
+    pub(super) fn client_name(&self, conn: ConnId) -> ClientName {
+        self.client_names.get(&conn).cloned().unwrap_or_default()
+    }
+
     /// Sets from which size on a commit counts as large (`turns`).
     pub fn with_large_commit_threshold(self, large_commit_threshold_bytes: u64) -> Sessions {
         Sessions { large_commit_threshold_bytes, ..self }
@@ -200,9 +212,7 @@ impl Sessions {
     }
 
     pub(super) fn close_if_input_ended(&mut self, conn: ConnId, out: &mut Vec<SessionAction>) {
-        let is_over = |session: &Session| {
-            session.has_input_ended && session.wait_state.is_none() && !session.awaits_room
-        };
+        let is_over = |session: &Session| session.has_input_ended && session.wait_state.is_none();
         if self.sessions.get(&conn).is_some_and(is_over) {
             self.close(conn, CloseReason::Finished, out);
         }
@@ -304,6 +314,7 @@ impl Sessions {
 
     /// Closes clients that stalled and sessions that waited too long, and continues the survey after a pack.
     pub fn tick(&mut self, now: Now, out: &mut Vec<SessionAction>) {
+        self.count_memory_waits(now);
         self.continue_removed_oid_scan(out);
         self.resume_delayed_syncs(now, out);
         self.send_shared_sync_request(out);
@@ -327,7 +338,7 @@ impl Sessions {
                 return self.continue_without_turn(conn, then, now, out);
             }
             _ if session.fallback_seq.is_some() => return self.stop_awaiting_uncommitted(conn),
-            None if session.awaits_room => {
+            Some(WaitState::Room) => {
                 let what = "a commit was not read, since other long commits have used the memory all that time";
                 CloseReason::limit_exceeded(
                     super::WAIT_MAX,
@@ -379,9 +390,6 @@ impl Sessions {
             // No timeout: this delay is caused by this node.
             _ if session.is_waiting_for_work_share() => None,
             (Some(_), _) => Some((session.waiting_since, self.limits.wait_max_ms)),
-            (None, _) if session.awaits_room => {
-                Some((session.waiting_since, self.limits.wait_max_ms))
-            }
             // No timeout before the client has received all that it was sent. The shell watches that.
             (None, true) if session.draining.is_some() => None,
             (None, true) => Some((session.awaiting_input_since(), self.limits.command_max_ms)),
@@ -496,6 +504,7 @@ impl Sessions {
             Some(WaitState::Repair(_)) => _ = self.awaiting_repair.remove(&conn),
             Some(WaitState::Sync(_) | WaitState::Turn { .. } | WaitState::Commands) | None => {}
             Some(WaitState::Bulk(_) | WaitState::Prefetch(_) | WaitState::Invalidations(_)) => {}
+            Some(WaitState::Room) => {}
         }
         if let Some(bulk) = session.wait_state.as_ref().and_then(WaitState::pending_bulk_load) {
             self.unfinished_bulk_loads.remove(&(bulk.as_of_seq, conn));

@@ -307,7 +307,7 @@ impl Node {
     }
 
     pub fn turn(&mut self, id: u64, seq: u64) {
-        let grant = TurnGrant { seq: Seq(seq), tail: None };
+        let grant = TurnGrant { seq: Seq(seq), tail: None, is_declined: false };
         self.sessions.on_turn_granted(id, &grant, self.now, &self.store, &mut self.out);
     }
 

@@ -11,13 +11,15 @@
 //!    turn protects. Up to 16 attempt turns run at once, unless their clients compete for an object.
 //! 2. **A turn protects what was fought over** (`NoNeedlessWait`, `WideTurnsAreRare`). It is *wide*, and covers the
 //!    client's cache or all objects, only for a large commit, or after a missed object has failed an attempt
-//!    (`conflicts`). Wide turns take at most a fifth of the time (`wide_share`).
+//!    (`conflicts`). Wide turns delay others for at most a fifth of the time (`wide_share`).
 //! 3. **Commit turns are exact** (`OnlyNodeIsExact`). One session has a commit turn at a time, and it begins at once
 //!    beside attempt turns. Its commit can be refused only if an attempt turn holds it back, or the client is too slow.
 //! 4. **A turn ends with the work that needed it** (`TurnEndsWithWork`). A failure earns one turn, and an attempt that
 //!    does not fail ends the streak of failures. A sync that follows another one at once continues its turn.
 //! 5. **Nobody starves** (`NoneStarves`). A turn grows until it is long enough, and the oldest turn waits for no other.
-//! 6. **Safety does not depend on turns.** Each one ends after its time, and every commit is checked.
+//! 6. **A client waits only for another one's work** (`WaitsHaveCauses`). If wide turns have used up their share, an
+//!    attempt begins without one. If a turn's client waits for memory, no delayed commit keeps any (`open::held`).
+//! 7. **Safety does not depend on turns.** Each one ends after its time, and every commit is checked.
 //!
 //! The master has the `queue`, and measures the `waits` in it. A session asks for turns in `taking`: `contention`
 //! decides on commit turns, `attempts` on attempt turns, and `retries` finds the sync at which those begin. Clients of

@@ -56,7 +56,7 @@ const POLL_PASSES_MAX: usize = 8;
 
 /// The polls of one pass: first those for the replicated state, then data, then clients, and last the messages to other
 /// nodes.
-const HANDLER_POLLS: [fn(&mut Core); 29] = [
+const HANDLER_POLLS: [fn(&mut Core); 30] = [
     |core| local_file::emit_durable_event_if_due(&mut core.cx),
     Core::poll_raft,
     |core| voter::end_rollback_check_if_proved(&mut core.cx),
@@ -87,6 +87,11 @@ const HANDLER_POLLS: [fn(&mut Core); 29] = [
         }
     },
     |core| core.role.poll_master(core.generations.is_fetching_tail(), &mut core.cx),
+    |core| {
+        let master = core.role.as_open_master();
+        let waits = || master.map_or_else(Vec::new, |master| master.waits(&core.cx));
+        core.clients.count_masters_waits(waits, core.cx.now);
+    },
     |core| core.clients.poll_sessions_and_requests(&mut core.cx),
     |core| {
         let files = |extent, cx: &Context| core.generations.files_tools_may_copy(extent, cx);
@@ -299,6 +304,16 @@ impl Core {
     pub fn status(&self) -> crate::admin::model::StatusReport {
         let view = admin::cluster_view(&heartbeat_for_own_status(self), &self.cx);
         crate::admin::status::report(&view)
+    }
+
+    /// For the simulator: the clients that this node keeps waiting.
+    #[doc(hidden)]
+    pub fn waits(&self) -> Vec<crate::durus::waits::Wait> {
+        let mut waits = self.clients.memory_waits();
+        waits.extend(
+            self.role.as_open_master().into_iter().flat_map(|master| master.waits(&self.cx)),
+        );
+        waits
     }
 
     /// Panics if the state breaks a rule that the code relies on. The simulator calls this after every step.

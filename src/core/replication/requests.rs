@@ -10,14 +10,13 @@ use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use super::wire::{self, WireError};
+use crate::durus::waits::decode_client_name;
 use crate::durus::{
     Announcement, ClientThread, CommitForm, ForwardedCommit, MasterAnswer, RemovedOidsStillCached,
     RequestToMaster, TurnGrant, TurnKind, TurnRequest, TurnScope, UncommittedTail,
 };
 use crate::shelf::TxDraft;
 use crate::types::{BootId, Epoch, Generation, Oid, Seq};
-
-const CLIENT_NAME_CHARS_MAX: usize = 200;
 
 /// A request from the sessions of one node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -47,7 +46,7 @@ pub(crate) fn encode_request(request: RequestEnvelope) -> pb::ClientRequest {
         RequestToMaster::ConfirmedSync => PbAsk::Sync(pb::Sync { sender_confirms: true }),
         RequestToMaster::Commit(commit) => PbAsk::Commit(encode_commit(&commit)),
         RequestToMaster::CommitAgain { commit_id, full_send_count: copy, announced } => {
-            let Announcement { session, bytes: announced_bytes } = announced;
+            let Announcement { session, bytes: announced_bytes, client_name } = announced;
             let commit_id = Bytes::copy_from_slice(&commit_id.0);
             PbAsk::Commit(pb::Commit {
                 commit_id,
@@ -55,6 +54,7 @@ pub(crate) fn encode_request(request: RequestEnvelope) -> pb::ClientRequest {
                 copy,
                 session,
                 announced_bytes,
+                client: client_name.to_string(),
                 ..pb::Commit::default()
             })
         }
@@ -73,7 +73,13 @@ pub(crate) fn encode_request(request: RequestEnvelope) -> pb::ClientRequest {
             contested: turn.scope.contested_oids.as_ref().map(encode_oid_set),
             client: turn.client_name.to_string(),
         }),
-        RequestToMaster::Release { session } => PbAsk::Release(pb::Release { session }),
+        RequestToMaster::Release { session } => {
+            PbAsk::Release(pb::Release { session, awaits_room: false })
+        }
+        // An older master takes this for a release. That also ends the wait for memory.
+        RequestToMaster::AwaitsRoom { session } => {
+            PbAsk::Release(pb::Release { session, awaits_room: true })
+        }
         RequestToMaster::FirstRoot { session } => PbAsk::FirstRoot(pb::FirstRoot { session }),
         RequestToMaster::FreeSession { session } => PbAsk::FreeSession(pb::FreeSession { session }),
         RequestToMaster::Pack => PbAsk::Pack(pb::Pack {}),
@@ -107,6 +113,8 @@ fn encode_commit(commit: &ForwardedCommit) -> pb::Commit {
         announced_bytes: 0,
         draft: Bytes::new(),
         is_for_draft: commit.form != CommitForm::Records,
+        client: commit.client_name.to_string(),
+        holds_room: commit.holds_room,
     }
 }
 
@@ -145,14 +153,23 @@ pub fn decode_request(request: pb::ClientRequest) -> Result<RequestEnvelope, Wir
         PbAsk::Commit(commit) if commit.again => RequestToMaster::CommitAgain {
             commit_id: wire::decode_commit_id(&commit.commit_id)?,
             full_send_count: commit.copy,
-            announced: Announcement { session: commit.session, bytes: commit.announced_bytes },
+            announced: Announcement {
+                session: commit.session,
+                bytes: commit.announced_bytes,
+                client_name: decode_client_name(&commit.client),
+            },
         },
         PbAsk::Commit(commit) => RequestToMaster::Commit(Arc::new(decode_commit(commit)?)),
         PbAsk::NewOids(pb::NewOids { session, count }) => {
             RequestToMaster::NewOids { session, count }
         }
         PbAsk::Reserve(turn) => RequestToMaster::Turn(decode_turn_request(&turn)?.into()),
-        PbAsk::Release(turn) => RequestToMaster::Release { session: turn.session },
+        PbAsk::Release(pb::Release { session, awaits_room: false }) => {
+            RequestToMaster::Release { session }
+        }
+        PbAsk::Release(pb::Release { session, awaits_room: true }) => {
+            RequestToMaster::AwaitsRoom { session }
+        }
         PbAsk::FirstRoot(wanted) => RequestToMaster::FirstRoot { session: wanted.session },
         PbAsk::FreeSession(gone) => RequestToMaster::FreeSession { session: gone.session },
         PbAsk::Pack(_) => RequestToMaster::Pack,
@@ -178,7 +195,7 @@ fn decode_turn_request(turn: &pb::Reserve) -> Result<TurnRequest, WireError> {
         },
         report_changes_after: turn.changes_after.map(Seq),
         thread: turn.thread.map(ClientThread),
-        client_name: String::from_iter(turn.client.chars().take(CLIENT_NAME_CHARS_MAX)).into(),
+        client_name: decode_client_name(&turn.client),
     })
 }
 
@@ -204,6 +221,8 @@ fn decode_commit(commit: pb::Commit) -> Result<ForwardedCommit, WireError> {
         read_set: decode_touched_oids(commit.has_touched, &commit.touched)?,
         claimed: commit.claimed.into_iter().map(Oid).collect(),
         client_thread: commit.thread.map(ClientThread),
+        client_name: decode_client_name(&commit.client),
+        holds_room: commit.holds_room,
         form,
     })
 }
@@ -217,6 +236,7 @@ pub(crate) fn encode_reply(reply: ReplyEnvelope) -> pb::ClientReply {
         }
         _ => None,
     };
+    let is_turn_declined = matches!(&answer, MasterAnswer::Turn(grant) if grant.is_declined);
     let numbers = |oids: Vec<Oid>| oids.into_iter().map(|oid| oid.0).collect();
     let answer = match answer {
         MasterAnswer::Synced(seq) => PbAnswer::SyncedSeq(seq.0),
@@ -240,13 +260,19 @@ pub(crate) fn encode_reply(reply: ReplyEnvelope) -> pb::ClientReply {
         MasterAnswer::RegisterFirst => PbAnswer::RegisterFirst(true),
         MasterAnswer::Done => PbAnswer::Done(true),
     };
-    pb::ClientReply { epoch: epoch.0, boot: boot.0, id, answer: Some(answer), copy, tail }
+    pb::ClientReply {
+        epoch: epoch.0,
+        boot: boot.0,
+        id,
+        answer: Some(answer),
+        copy,
+        tail,
+        is_turn_declined,
+    }
 }
 
-fn decode_turn_grant(seq: Seq, tail: Option<pb::Tail>) -> Result<TurnGrant, WireError> {
-    let Some(tail) = tail else { return Ok(TurnGrant { seq, tail: None }) };
-    let tail = UncommittedTail { epoch: Epoch(tail.epoch), seq, oids: decode_oid_set(&tail.oids)? };
-    Ok(TurnGrant { seq, tail: Some(tail) })
+fn decode_tail(seq: Seq, tail: &pb::Tail) -> Result<UncommittedTail, WireError> {
+    Ok(UncommittedTail { epoch: Epoch(tail.epoch), seq, oids: decode_oid_set(&tail.oids)? })
 }
 
 pub fn decode_reply(reply: pb::ClientReply) -> Result<ReplyEnvelope, WireError> {
@@ -263,7 +289,11 @@ pub fn decode_reply(reply: pb::ClientReply) -> Result<ReplyEnvelope, WireError> 
         PbAnswer::SendTouched(_) => MasterAnswer::SendTouched,
         PbAnswer::SendRecords(_) => MasterAnswer::SendRecords { copy: reply.copy },
         PbAnswer::Oids(grant) => MasterAnswer::Oids(oids(grant.oids)),
-        PbAnswer::ReservedSeq(seq) => MasterAnswer::Turn(decode_turn_grant(Seq(seq), reply.tail)?),
+        PbAnswer::ReservedSeq(seq) => MasterAnswer::Turn(TurnGrant {
+            seq: Seq(seq),
+            tail: reply.tail.map(|tail| decode_tail(Seq(seq), &tail)).transpose()?,
+            is_declined: reply.is_turn_declined,
+        }),
         PbAnswer::StillWaiting(_) => MasterAnswer::StillWaiting,
         PbAnswer::RootSeq(seq) => MasterAnswer::Root(Seq(seq)),
         PbAnswer::Refused(why) => MasterAnswer::Refused(why),
@@ -290,6 +320,8 @@ mod tests {
             read_set: touched.clone(),
             claimed: vec![Oid(8)],
             client_thread: Some(ClientThread(0)),
+            client_name: "a client".into(),
+            holds_room: true,
             form: CommitForm::Records,
         };
         let turn = TurnRequest {
@@ -314,7 +346,7 @@ mod tests {
             RequestToMaster::CommitAgain {
                 commit_id: CommitId([9; 16]),
                 full_send_count: 2,
-                announced: Announcement { session: 3, bytes: 4 },
+                announced: Announcement { session: 3, bytes: 4, client_name: "a client".into() },
             },
             RequestToMaster::NewOids { session: 1, count: 2 },
             RequestToMaster::Turn(turn.clone().into()),
@@ -326,6 +358,7 @@ mod tests {
                 ..turn
             })),
             RequestToMaster::Release { session: 1 },
+            RequestToMaster::AwaitsRoom { session: 1 },
             RequestToMaster::FirstRoot { session: 1 },
             RequestToMaster::FreeSession { session: 1 },
             RequestToMaster::Pack,
@@ -352,8 +385,9 @@ mod tests {
             MasterAnswer::SendTouched,
             MasterAnswer::SendRecords { copy: 2 },
             MasterAnswer::Oids(vec![Oid(5), Oid(6)]),
-            MasterAnswer::Turn(TurnGrant { seq: Seq(7), tail: None }),
+            MasterAnswer::Turn(TurnGrant { seq: Seq(7), tail: None, is_declined: true }),
             MasterAnswer::Turn(TurnGrant {
+                is_declined: false,
                 seq: Seq(7),
                 tail: Some(UncommittedTail { epoch: Epoch(2), seq: Seq(7), oids: [3].into() }),
             }),

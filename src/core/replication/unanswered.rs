@@ -255,6 +255,7 @@ fn is_request_still_needed(id: u64, ask: &RequestToMaster, sessions: &Sessions) 
         | RequestToMaster::PackSeen(_)
         | RequestToMaster::StillCached(_)
         | RequestToMaster::Release { .. }
+        | RequestToMaster::AwaitsRoom { .. }
         | RequestToMaster::Pack => true,
     }
 }

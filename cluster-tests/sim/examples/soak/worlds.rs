@@ -94,6 +94,7 @@ fn around_one_hardship(rng: &mut Rng) -> Vec<Options> {
         Options::with_crowded_disks(crowdings[rng.index(crowdings.len())]),
         Options::with_hindrance(hindrances[rng.index(hindrances.len())]),
         Options::with_slow_job(jobs[rng.index(jobs.len())]),
+        Options::with_uploads(rng.below(6)),
         Options::with_missed_changes(1 + rng.index(4), MissedChanges::NeverReceived),
         Options::with_missed_changes(3, MissedChanges::DiskReset),
         Options::with_common_rot(),

@@ -30,6 +30,10 @@ impl Client {
         self.directed.get_or_insert_default();
     }
 
+    pub fn has_open_transaction(&self) -> bool {
+        self.connection.is_some() && !(self.is_idle() && self.has_ended_transaction)
+    }
+
     /// Drops the root from the cache, so that the next order has to load something.
     pub fn forget_root(&mut self) {
         self.cache.remove(&0);

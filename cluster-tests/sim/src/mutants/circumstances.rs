@@ -26,6 +26,8 @@ pub fn options_for(mutant: Mutant) -> Options {
         M::TurnNeverWidens | M::WideTurnsUnlimited | M::ProgressTakenForWaiting => {
             Options { nodes: 1, ..slow_job(SlowJob::UsesManyObjects) }
         }
+        M::ShareAwaited | M::DelayedCommitKeepsRoom => Options::with_uploads(1),
+        M::RoomWaitUntold => Options::with_uploads(2),
         M::StreakOutlivesSuccess => slow_job(SlowJob::Reads),
         M::TurnAtEverySync => slow_job(SlowJob::GivesUp),
         M::RepeatedSyncEndsTurn | M::RetriesNotLearned => slow_job(SlowJob::AbortsRepeatedly),

@@ -5,7 +5,9 @@ use packmaster_core::node::Input;
 use packmaster_core::types::ConnId;
 
 use super::events::ClientInput;
+use super::waits::naming_input;
 use super::{Event, World};
+use crate::SlowJob;
 use crate::client::Next;
 use crate::client_log::Tag;
 use crate::ledger::tag_text;
@@ -98,6 +100,12 @@ impl World {
         self.trace.line(format_args!("c{id} connects to n{} as {conn}", node + 1));
         if node < self.hosts.len() {
             self.put(node, Input::ClientOpened { conn: ConnId(conn), access: Default::default() });
+        }
+        if self.options.slow_job == Some(SlowJob::Uploads) || self.options.crowding.is_some() {
+            match node.checked_sub(self.hosts.len()) {
+                Some(proxy) => self.put_proxy(proxy, naming_input(conn, client)),
+                None => self.put(node, naming_input(conn, client)),
+            }
         }
         let hello = self.clients[client].connected(node, conn, &mut self.book);
         if let Some(max_staleness_us) =

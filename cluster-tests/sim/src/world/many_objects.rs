@@ -8,8 +8,11 @@ use crate::client::{Order, RowTask};
 const ROWS: usize = 100;
 /// How long the job works on each row, in microseconds.
 const ROW_WORK_US: u64 = 15_000;
-/// The number of tries that the guide asks for.
+/// What the guide asks for: so many tries while the share lasts, and otherwise this multiple of an attempt's time.
 const TRIES_MAX: usize = 10;
+const TRYING_US_MAX: u64 = 20 * ROWS as u64 * ROW_WORK_US;
+/// A job that rests this many times as long as it has worked leaves the share of wide turns unspent.
+const REST_TO_WORK_RATIO: u64 = 5;
 const MINUTE_US: u64 = 60_000_000;
 /// Longer than an attempt, and so than any turn.
 const TURN_US_MAX: u64 = 3_000_000;
@@ -30,19 +33,40 @@ impl World {
         );
     }
 
-    /// The job is repeated for a minute. Each run must get through, and the writers must keep most of the time.
+    /// The job first rests between its attempts, and is then repeated without a pause for a minute. Each run must get
+    /// through, the job must wait for nothing, and the writers must keep most of the time.
     pub(super) fn check_job_over_many_objects(&mut self) {
         let job = self.create_rows();
         let writers = [0, 1].map(|first| self.row_writer((first..ROWS).step_by(2)));
         self.idle(TURN_US_MAX / 10);
-        let began = self.now;
-        while self.now < began + MINUTE_US {
-            let is_through = (0..TRIES_MAX).any(|_| self.attempt_all_rows(job));
+        for _ in 0..2 {
+            let is_through = (0..TRIES_MAX).any(|_| {
+                let began = self.now;
+                let is_through = self.attempt_all_rows(job);
+                self.idle(REST_TO_WORK_RATIO * (self.now - began));
+                is_through
+            });
             assert!(
                 is_through,
                 "violated NoneStarves: a job over {ROWS} objects has failed {TRIES_MAX} times"
             );
         }
+        writers.iter().for_each(|writer| _ = self.take_stalls(*writer));
+        let began = self.now;
+        while self.now < began + MINUTE_US {
+            let end_us = self.now + TRYING_US_MAX;
+            while !self.attempt_all_rows(job) {
+                assert!(
+                    self.now < end_us,
+                    "violated NoneStarves: a job over {ROWS} objects has failed for {TRYING_US_MAX} us"
+                );
+            }
+        }
+        let stalls = self.take_stalls(job);
+        assert!(
+            stalls.is_empty(),
+            "violated WaitsHaveCauses: the only job has waited {stalls:?} us"
+        );
         let passed_us = self.now - began;
         for writer in writers {
             let waited_us: u64 = self.take_stalls(writer).iter().sum();

@@ -149,7 +149,9 @@ impl World {
     }
 
     pub(super) fn large_commit_bytes(&self) -> u64 {
-        LARGE_COMMIT_BYTES / if self.options.starving { SCALE } else { 1 }
+        let is_scaled =
+            self.options.starving || self.options.slow_job == Some(crate::SlowJob::Uploads);
+        LARGE_COMMIT_BYTES / if is_scaled { SCALE } else { 1 }
     }
 
     pub(super) fn start(&mut self, node: usize) {

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use packmaster_core::durus::waits::Wait;
 use packmaster_core::durus::{CloseReason, Limits};
 use packmaster_core::node::{Action, Input};
 use packmaster_core::proxy::{FullStatus, KnownVoters, Proxy, Setup};
@@ -197,6 +198,10 @@ impl World {
         self.proxies.all.iter_mut().flatten().for_each(|process| process.core.accept_rollback());
     }
 
+    pub(super) fn waits_at_proxies(&self) -> impl Iterator<Item = Wait> {
+        self.proxies.all.iter().flatten().flat_map(|process| process.core.waits())
+    }
+
     pub(super) fn node_changes_of_proxy(&mut self, proxy: usize) -> u64 {
         self.running(proxy).core.status().node_changes
     }
@@ -344,7 +349,7 @@ impl World {
         }
     }
 
-    fn put_proxy(&mut self, proxy: usize, input: Input) {
+    pub(super) fn put_proxy(&mut self, proxy: usize, input: Input) {
         self.running(proxy).inbox.push(input);
         let at = self.now + self.rng.delay(5, 600);
         self.wake_proxy_at(proxy, at);

@@ -42,11 +42,13 @@ impl World {
     pub(super) fn last_slow_job(&mut self) {
         let Some(kind) = self.options.slow_job else { return };
         self.rest_equal();
-        let rival_count = if kind == SlowJob::UsesManyObjects { 0 } else { 2 };
+        let rival_count =
+            if matches!(kind, SlowJob::UsesManyObjects | SlowJob::Uploads) { 0 } else { 2 };
         let rivals = Vec::from_iter((0..rival_count).map(|_| self.fast_writer(HOT)));
         match kind {
             SlowJob::HasWarmCache => self.check_cached_objects_stay_free(),
             SlowJob::UsesManyObjects => self.check_job_over_many_objects(),
+            SlowJob::Uploads => self.check_uploads(),
             SlowJob::Writes => self.check_only_rivals_wait(),
             SlowJob::AbortsRepeatedly => {
                 for retry in
@@ -168,7 +170,7 @@ impl World {
         self.ask(node, Verb::Promote(promote));
     }
 
-    fn prompt_client(&mut self, home: usize) -> usize {
+    pub(super) fn prompt_client(&mut self, home: usize) -> usize {
         let mut client = Client::new(7000 + self.clients.len() as u64);
         (client.probing, client.pace) = (Some(home), Some(Pace::default()));
         self.clients.push(client);

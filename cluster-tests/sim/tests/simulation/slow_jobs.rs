@@ -12,6 +12,7 @@ short_and_long!(
     a_snapshot_outlives_the_moves_of_its_proxy,
     a_turn_leaves_a_warm_cache_alone,
     a_job_over_many_objects_gets_through_in_its_share_of_the_time,
+    uploads_wait_only_for_each_others_work,
 );
 
 /// Every second seed has a cluster of one node.
@@ -46,4 +47,11 @@ fn a_turn_leaves_a_warm_cache_alone(length: Length) {
 
 fn a_job_over_many_objects_gets_through_in_its_share_of_the_time(length: Length) {
     length.run(2, 8, options(SlowJob::UsesManyObjects));
+}
+
+fn uploads_wait_only_for_each_others_work(length: Length) {
+    length.demand(
+        &length.run(6, 60, Options::with_uploads),
+        &["wait for a turn", "wait for memory", "wait for a handover"],
+    );
 }

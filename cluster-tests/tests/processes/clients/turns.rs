@@ -56,7 +56,7 @@ fn a_client_that_stalls_in_its_turn_is_passed_over_and_then_checked() {
 }
 
 /// Lets a job earn a turn of about 20 s for `root['hot']`, and begin it. After a large commit, one conflict is enough.
-fn begin_long_turn(job: &mut StockClient, rival: &mut StockClient) {
+pub fn begin_long_turn(job: &mut StockClient, rival: &mut StockClient) {
     job.commit("import os, time; root.update(hot=Dict(n=0), big=Dict(n=os.urandom(1200000)))");
     for seconds in [0.2, 10.0] {
         assert_eq!(
@@ -88,11 +88,40 @@ fn only_a_rival_waits_for_a_turn_and_the_status_names_the_client() {
         });
         let top = cluster.ctl(&["top", "--for", "200ms"]).json();
         assert_eq!(top["awaited_clients"][0]["client"], name, "{top}");
+        let waiter = &top["waiting_clients"][0];
+        assert_eq!([&waiter["waits_for"], &waiter["awaited_client"]], ["turn", &name], "{top}");
         bystander.commit("root['own']['n'] += 1");
         assert!(!waiting.is_finished(), "the turn has ended before the bystander's commit");
         assert_eq!(job.run("c.commit()"), "done");
         assert_eq!(waiting.join().unwrap(), "WriteConflictError");
     });
+    cluster.finish();
+}
+
+#[test]
+fn an_attempt_begins_without_a_turn_when_wide_turns_have_used_up_their_share() {
+    let cluster = Builder::default().nodes(1).start();
+    let proxy = Proxy::start(&cluster, &[]);
+    let [mut job, mut rival] = [(); 2].map(|()| StockClient::connect(proxy.address));
+    begin_long_turn(&mut job, &mut rival);
+    std::thread::scope(|scope| {
+        let waiting = scope.spawn(|| rival.run("c.abort(); root['hot']['n'] += 1; c.commit()"));
+        cluster.wait_for("the rival to have waited for 8 s", |cluster| {
+            let metric = "packmaster_turn_wait_seconds_total{turn=\"transaction\"}";
+            cluster.metric(0, metric).filter(|seconds| *seconds >= 8)
+        });
+        assert_eq!(job.run("root['big']['n'] = os.urandom(1200000); c.commit()"), "done");
+        assert_eq!(waiting.join().unwrap(), "WriteConflictError");
+    });
+    cluster.ctl(&["log", "--level", "debug", "--for", "10m"]).done();
+    assert_eq!(job.run("c.abort(); root['hot']['n'] += 1"), "done");
+    rival.commit("root['hot']['n'] += 1");
+    assert_eq!(job.run("c.commit()"), "WriteConflictError");
+    job.commit("root['hot']['n'] += 1");
+    cluster.wait_for("the master to decline the turn", |cluster| {
+        cluster.nodes[0].log_text().contains("turn: declined").then_some(())
+    });
+    drop(proxy);
     cluster.finish();
 }
 

@@ -3,9 +3,12 @@
 use cluster_tests::binary::{RELEASE_0_6, release};
 use cluster_tests::cgroup::MemoryCgroup;
 use cluster_tests::fixture::print;
+use cluster_tests::stock_client::StockClient;
+use cluster_tests::wait;
 
 use super::hosts::{APP, Hosts, SERVE, Terminal};
 use super::right_database::{get, set};
+use crate::clients::turns::begin_long_turn;
 
 /// Allows commits of 8 MiB.
 const SMALL_MIB: u64 = 64;
@@ -104,6 +107,37 @@ fn large_commits_at_all_nodes_and_the_proxy_take_turns() {
         }
     });
     site.check_still_serves();
+}
+
+/// The rival's commit has the only room: at the proxy of both, at the node of both, or at the master alone.
+#[test]
+fn a_commit_that_a_turn_delays_gives_up_its_memory_to_the_client_of_that_turn() {
+    let Some(site) = start([SMALL_MIB; 4], "packmaster") else { return };
+    let connect = |host| {
+        let mut client =
+            StockClient::connect_on(&site.hosts.net.command(host), ([127, 0, 0, 1], 2972).into());
+        client
+            .run("import durus.serialize; durus.serialize.WRITE_COMPRESSED_STATE_PICKLES = False");
+        client
+    };
+    let change = "root['hot'].update(n=1, data='x' * (6 << 20)); c.commit()";
+    for homes in [[APP, APP], [1, 1], [APP, 2]] {
+        let [mut job, mut rival] = homes.map(connect);
+        begin_long_turn(&mut job, &mut rival);
+        std::thread::scope(|scope| {
+            let waiting = scope.spawn(|| rival.run(&format!("c.abort(); {change}")));
+            wait::until("the rival to wait for the turn", || {
+                site.hosts
+                    .type_in(0, "packmaster ctl top --for 50ms")
+                    .contains("the turn of")
+                    .then_some(())
+            });
+            assert_eq!(job.run(change), "done", "at {homes:?}");
+            assert_eq!(waiting.join().unwrap(), "WriteConflictError");
+        });
+        // The next job needs the share of wide turns, which a new master has in full.
+        site.hosts.type_in(0, "packmaster ctl pack --wait");
+    }
 }
 
 #[test]

@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use packmaster_core::admin::listings::top::{
     ActivityCounts, ActivityWithTurns, AwaitedClient, COUNT_MS_MAX, NodeActivityReport, ROWS_MAX,
-    TopObject,
+    TopObject, WaitingClient,
 };
 use packmaster_core::admin::model::NodeStatus;
 use packmaster_core::admin::model::words::NodeRole;
 use packmaster_core::admin::render::shell::printable;
 use packmaster_core::admin::render::{bytes, milliseconds, plain_table};
 use packmaster_core::admin::status::proxies::clients;
+use packmaster_core::durus::waits::WaitCause;
 use packmaster_proto::admin::Top;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_server::errln;
@@ -58,6 +59,7 @@ pub(in crate::ctl) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Fai
     };
     let mut tops = Vec::new();
     let mut awaited = Vec::new();
+    let mut waiting = Vec::new();
     let mut missing = Vec::new();
     thread::scope(|scope| {
         let serving = status.nodes.iter().filter(|node| !node.is(NodeRole::Witness));
@@ -67,6 +69,7 @@ pub(in crate::ctl) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Fai
                 Ok(top) => {
                     tops.push(top.activity);
                     awaited.extend(top.awaited_clients);
+                    waiting.extend(top.waiting_clients);
                 }
                 Err(why) => {
                     let why = printable(why.to_string().lines().next().unwrap_or_default());
@@ -81,10 +84,13 @@ pub(in crate::ctl) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Fai
         return Err(Failure::Unreachable(why.into()));
     }
     let objects = sum_object_counts(&tops);
+    waiting.sort_by_key(|client| Reverse(client.total_wait_us));
     let json = serde_json::json!({"version": 1, "cluster": status.cluster, "nodes": tops, "objects": objects,
-        "awaited_clients": awaited, "missing": missing});
+        "awaited_clients": awaited, "waiting_clients": waiting, "missing": missing});
     let rows = args.rows.into();
-    let text = render_report(&tops, &objects, rows) + &render_awaited_clients(&awaited, rows);
+    let text = render_report(&tops, &objects, rows)
+        + &render_waiting_clients(&waiting, rows)
+        + &render_awaited_clients(&awaited, rows);
     Ok(CtlOutput { text, json, exit_code: 0 })
 }
 
@@ -131,6 +137,33 @@ fn render_report(tops: &[NodeActivityReport], objects: &[TopObject], rows: usize
     };
     out + &render_counts_table("by conflicts", "class", by(|counts| counts.conflicts))
         + &render_counts_table("by loads", "class", by(|counts| counts.loads))
+}
+
+/// The clients that have waited, and for what. Returns an empty text if there are none.
+fn render_waiting_clients(waiting: &[WaitingClient], rows: usize) -> String {
+    let mut table = plain_table();
+    table.set_width(80).set_header(["waiting clients", "in all", "waited for"]);
+    for WaitingClient { client, waits_for, awaited_client, total_wait_us } in
+        waiting.iter().take(rows)
+    {
+        let other = printable(awaited_client.as_deref().unwrap_or_default());
+        let cause = match waits_for {
+            WaitCause::Turn => format!("the turn of {other}"),
+            WaitCause::Memory => format!("memory, used by {other}"),
+            WaitCause::LargeCommit => format!("the large commit of {other}"),
+            WaitCause::DiskSpace => "disk space".to_owned(),
+            WaitCause::Handover => "a handover to another master".to_owned(),
+        };
+        table.add_row([printable(client), milliseconds(*total_wait_us as f64 / 1000.0), cause]);
+    }
+    if table.is_empty() {
+        return String::new();
+    }
+    let more = match waiting.len().saturating_sub(rows) {
+        0 => String::new(),
+        count => format!("\nand {count} more: --rows shows them"),
+    };
+    format!("\n\n{}{more}", table.trim_fmt())
 }
 
 /// The clients for whose turns others have waited. Returns an empty text if there are none.

@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::durus::waits::WaitCause;
+
 /// The longest sampling period, in milliseconds.
 pub const COUNT_MS_MAX: u32 = 30_000;
 /// A node lists at most this many clients, and this many objects for each of their three counts.
@@ -33,6 +35,22 @@ pub struct ActivityWithTurns {
     /// On the master: the clients of all nodes and proxies for whose turns others have waited, the longest waits first.
     #[serde(default)]
     pub awaited_clients: Vec<AwaitedClient>,
+    /// The clients that this node or one of its proxies has kept waiting, the longest waits first.
+    #[serde(default)]
+    pub waiting_clients: Vec<WaitingClient>,
+}
+
+/// A client that has waited for one thing in the sampling period.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct WaitingClient {
+    /// Where the client comes from, and its node or proxy.
+    pub client: String,
+    /// `turn`, `memory`, `large_commit`, `disk_space` or `handover`.
+    pub waits_for: WaitCause,
+    /// The client that has the turn, the memory or the large commit; otherwise `null`.
+    pub awaited_client: Option<String>,
+    /// The sum of these waits, in microseconds.
+    pub total_wait_us: u64,
 }
 
 /// A client for whose turns others have waited in the sampling period.

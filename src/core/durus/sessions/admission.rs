@@ -7,8 +7,9 @@ use super::close::CloseReason;
 use super::node::SessionAction;
 use super::session::WaitState;
 use super::{Sessions, open_session_mut};
-use crate::durus::Limits;
 use crate::durus::memory::{self, CommitRoom};
+use crate::durus::waits::{Wait, WaitCause};
+use crate::durus::{Limits, RequestToMaster};
 use crate::types::{ConnId, Now};
 
 #[derive(Default, Serialize, Deserialize)]
@@ -25,6 +26,10 @@ impl CommitAdmission {
     pub fn is_limit_of_memory(&self, limits: &Limits) -> bool {
         let mut all = self.own_limit.iter().chain(&self.cluster_limit);
         all.any(|limit| limit.commit_bytes <= limits.transaction_bytes_max)
+    }
+
+    pub fn holds_room(&self, conn: ConnId) -> bool {
+        self.room.is_granted(conn)
     }
 
     pub fn check_size(&mut self, bytes: u64, objects: u64) -> Result<(), CloseReason> {
@@ -59,7 +64,13 @@ impl Sessions {
     }
 
     /// Whether the data of a commit with this length may be read now. If not, the session continues when it has room.
-    pub(super) fn take_room_for_commit(&mut self, conn: ConnId, bytes: u64, now: Now) -> bool {
+    pub(super) fn take_room_for_commit(
+        &mut self,
+        conn: ConnId,
+        bytes: u64,
+        now: Now,
+        out: &mut Vec<SessionAction>,
+    ) -> bool {
         let CommitAdmission { own_limit: Some(limit), room, .. } = &mut self.admission else {
             return true;
         };
@@ -73,11 +84,25 @@ impl Sessions {
         if room.is_granted(conn) {
             // A buffer that doubles would need more than the room.
             session.buffer.reserve((4 + bytes as usize).saturating_sub(session.buffer.len()));
-        } else if !session.awaits_room {
-            session.awaits_room = true;
-            session.waiting_since = now;
+            return true;
         }
-        !session.awaits_room
+        // The commits that have the room may be waiting for this session's turn.
+        if session.requested_turn.is_some() && !mutant!(RoomWaitUntold) {
+            self.notify_master(RequestToMaster::AwaitsRoom { session: conn.0 }, out);
+        }
+        self.set_wait_state(conn, WaitState::Room, now);
+        false
+    }
+
+    /// The sessions that wait for room in this process.
+    pub fn memory_waits(&self) -> Vec<Wait> {
+        let CommitAdmission { own_limit: Some(limit), room, .. } = &self.admission else {
+            return Vec::new();
+        };
+        let wait = |(conn, holder)| {
+            Wait::for_client(&self.client_name(conn), WaitCause::Memory, &self.client_name(holder))
+        };
+        room.waiting_claims(limit.commit_bytes).map(wait).collect()
     }
 
     /// The session's commit has left the memory, or will never arrive.
@@ -88,8 +113,7 @@ impl Sessions {
         room.release(conn);
         for next in room.grant(limit.commit_bytes) {
             let Some(session) = open_session_mut(&mut self.sessions, next) else { continue };
-            session.awaits_room = false;
-            session.wait_state.get_or_insert(WaitState::Commands);
+            session.wait_state = Some(WaitState::Commands);
             self.end_work_share(next, out);
             self.update_timeout_and_memory(next);
         }

@@ -48,9 +48,11 @@ impl Sessions {
         session.last_activity_time = now;
         // Input while a command waits means that the client does not wait for answers. While `Commands` waits, the
         // input may belong to an incomplete command; `run_next_command` finds out.
-        session.is_pipelining |= !matches!(session.wait_state, None | Some(WaitState::Commands));
+        let is_answer_due = session.wait_state.is_some() && !session.awaits_room();
+        session.is_pipelining |=
+            is_answer_due && !matches!(session.wait_state, Some(WaitState::Commands));
         let ahead = session.buffer.len() as u64;
-        let waits = session.wait_state.is_some() && !session.awaits_work_share_or_disk();
+        let waits = is_answer_due && !session.awaits_work_share_or_disk();
         if waits && ahead > self.limits.input_buffered_bytes_max {
             let what = format!("{ahead} bytes sent ahead");
             let limit = self.limits.input_buffered_bytes_max;
@@ -96,7 +98,7 @@ impl Sessions {
             session.is_queued_for_work = true;
             self.work_queue.push_back(conn);
         }
-        let unread = session.awaits_room
+        let unread = session.awaits_room()
             || (session.awaits_work_share_or_disk()
                 && session.buffer.len() > PIPELINED_INPUT_BYTES_MAX);
         if unread != session.is_reading_paused {
@@ -137,7 +139,9 @@ impl Sessions {
         }
         let limits = session.listener_policy.effective_limits(&self.limits);
         if session.commit_base_seq.is_some() {
-            let Some(data) = self.take_commit_data(conn, &limits, now)? else { return Ok(false) };
+            let Some(data) = self.take_commit_data(conn, &limits, now, out)? else {
+                return Ok(false);
+            };
             self.on_commit_data(conn, data, now, view, out)?;
             return Ok(true);
         }
@@ -172,6 +176,7 @@ impl Sessions {
         conn: ConnId,
         limits: &Limits,
         now: Now,
+        out: &mut Vec<SessionAction>,
     ) -> Result<Option<Bytes>, CloseReason> {
         let Some(bytes) = wire::announced_commit_bytes(&self.sessions[&conn].buffer) else {
             return Ok(None);
@@ -179,7 +184,9 @@ impl Sessions {
         if self.admission.is_limit_of_memory(limits) {
             self.admission.check_size(bytes, 0)?;
         }
-        if bytes <= limits.transaction_bytes_max && !self.take_room_for_commit(conn, bytes, now) {
+        if bytes <= limits.transaction_bytes_max
+            && !self.take_room_for_commit(conn, bytes, now, out)
+        {
             return Ok(None);
         }
         let buffer = &mut self.sessions.get_mut(&conn).expect("an open session").buffer;
@@ -584,6 +591,8 @@ impl Sessions {
             read_set,
             claimed: Vec::new(),
             client_thread: session.thread,
+            client_name: self.client_name(conn),
+            holds_room: self.admission.holds_room(conn),
             form: Default::default(),
         };
         let ask = RequestToMaster::Commit(Arc::new(forwarded));

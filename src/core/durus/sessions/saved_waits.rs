@@ -69,11 +69,11 @@ pub(super) fn encode_command_to_repeat(waiting: Option<&WaitState>) -> Vec<u8> {
 impl Sessions {
     /// Whether each session waits only for its client or for the cluster. Other waits end by themselves.
     pub fn can_be_saved(&self) -> bool {
-        use WaitState::{Commit, FirstRoot, NewOids, Prefetch, Sync, Turn, Visible};
+        use WaitState::{Commit, FirstRoot, NewOids, Prefetch, Room, Sync, Turn, Visible};
         let mut waits = self.sessions.values().flat_map(|session| &session.wait_state);
         waits.all(|waiting| {
             matches!(waiting, Sync(_) | Visible(..) | Turn { .. } | FirstRoot { .. })
-                || matches!(waiting, Prefetch(_) | NewOids { .. } | Commit(_))
+                || matches!(waiting, Prefetch(_) | Room | NewOids { .. } | Commit(_))
         })
     }
 

@@ -71,6 +71,8 @@ pub(in crate::durus) enum WaitState {
     Prefetch(BulkLoadProgress),
     /// The next share of work, to continue with the input buffer.
     Commands,
+    /// Memory for a commit. Its length has arrived, and its data is not read yet (`admission`).
+    Room,
     /// The repair of damaged data.
     Repair(CommandToRepeat),
     NewOids {
@@ -200,8 +202,6 @@ pub(in crate::durus) struct Session {
     pub draining: Option<u64>,
     /// Work in the present share; empty between shares.
     pub work_budget_used: WorkBudgetUsed,
-    /// The length of a commit has arrived, and its data is not read before there is memory for it (`admission`).
-    pub awaits_room: bool,
     /// The shell was asked not to read from the client for now.
     pub is_reading_paused: bool,
     /// The session is in `Sessions::work_queue`.
@@ -320,6 +320,10 @@ impl Session {
     /// Whether the client behaves like a stock client, which stops reading a bulk load at its first failure.
     pub fn is_stock_client(&self) -> bool {
         self.has_sent_version && !self.is_pipelining
+    }
+
+    pub fn awaits_room(&self) -> bool {
+        matches!(self.wait_state, Some(WaitState::Room))
     }
 
     /// Whether the session only waits for its next share of work.

@@ -507,8 +507,11 @@ impl Bank {
             }
             // Granted at once: delaying the commits of others does not change which commits are accepted.
             SessionAction::Ask { id, ask: RequestToMaster::Turn(_) } => {
-                let grant =
-                    TurnGrant { seq: Seq(self.chain.len() as u64), tail: shown.uncommitted_tail() };
+                let grant = TurnGrant {
+                    seq: Seq(self.chain.len() as u64),
+                    tail: shown.uncommitted_tail(),
+                    is_declined: false,
+                };
                 asking.sessions.on_turn_granted(id, &grant, now, &shown, &mut out);
             }
             SessionAction::Release { .. } => {}

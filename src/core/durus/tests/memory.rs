@@ -41,6 +41,7 @@ fn a_long_commit_is_read_when_the_one_before_it_has_ended_or_its_client_has_left
         node.send(A, &first[..4]);
         node.send(B, &second[..4]);
         assert_eq!(node.asked(), [SessionAction::Read { conn: B, is_enabled: false }]);
+        assert_eq!(node.sessions.memory_waits().len(), 1);
         if is_first_complete {
             node.send(A, &first[4..]);
             let (id, _) = node.commit_id();
@@ -52,6 +53,8 @@ fn a_long_commit_is_read_when_the_one_before_it_has_ended_or_its_client_has_left
         node.run_queued_work();
         assert_eq!(node.asked(), [SessionAction::Read { conn: B, is_enabled: true }]);
         node.send(B, &second[4..]);
-        assert_eq!(node.asked_commit().1.session, B.0);
+        let commit = node.asked_commit().1;
+        assert_eq!((commit.session, commit.holds_room), (B.0, true));
+        assert_eq!(node.sessions.memory_waits(), []);
     }
 }

@@ -179,7 +179,8 @@ impl StarvationTracker {
         self.present.turn.insert(scope).clone()
     }
 
-    /// Records that the session continues without the turn that it has asked for.
+    /// Records that the session continues without the turn that it has asked for. If this attempt fails, the next turn
+    /// is as wide and at least as long.
     pub(super) fn on_turn_missed(&mut self, now: Now) {
         self.present.turn = None;
         self.restart_attempt_clock(now);

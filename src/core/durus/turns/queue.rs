@@ -3,7 +3,6 @@
 //! Requests are repeated and may be late, so no request affects a turn that was requested after it.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +13,7 @@ use super::wide_share::WideTurnShare;
 use crate::delays::RESERVATION_MS;
 use crate::durus::oids::{ExistsFn, SessionKey};
 use crate::durus::requests::ForwardedCommit;
+use crate::durus::waits::{ClientName, Wait, WaitCause};
 use crate::types::{Now, Seq};
 
 /// Greatest number of sessions that wait for a turn. Further ones get none, and commit without it.
@@ -55,8 +55,7 @@ pub struct TurnRequest {
     /// The answer should name the objects that have changed after this transaction.
     pub report_changes_after: Option<Seq>,
     pub thread: Option<ClientThread>,
-    /// For people: where the client comes from, and its node or proxy.
-    pub client_name: Arc<str>,
+    pub client_name: ClientName,
 }
 
 impl TurnRequest {
@@ -107,6 +106,8 @@ struct GrantedTurn<A> {
     delayed_commit_count: u64,
     /// Since when commits or other turns wait for this turn.
     awaited_since: Option<Now>,
+    /// The client's commit has had to wait for memory at its node or proxy, and has not arrived since.
+    awaits_room: bool,
 }
 
 impl<A> GrantedTurn<A> {
@@ -125,7 +126,7 @@ pub enum TurnStatus {
     Queued,
     /// The request repeats a waiting request, or an older request of the same session.
     StillWaiting,
-    /// The session may go on now. It has the turn already, or would wait for its own thread.
+    /// The session may go on now. It has the turn already, would wait for its own thread, or finds the queue full.
     MayContinue,
 }
 
@@ -175,12 +176,12 @@ impl<A> TurnQueue<A> {
             |turn: &QueuedTurn<A>| new.request.is_attempt() || !turn.request.is_attempt();
         let is_own =
             |turn: &QueuedTurn<A>| may_block(turn) && turn.is_of_thread(new.request.thread);
-        if self.running_turns(now).any(|granted| is_own(&granted.turn)) {
+        if self.running_turns(now).any(|granted| is_own(&granted.turn))
+            || self.waiting.len() >= WAITING_REQUESTS_MAX
+        {
             return TurnStatus::MayContinue;
         }
-        if self.waiting.len() < WAITING_REQUESTS_MAX {
-            self.waiting.push_back(new);
-        }
+        self.waiting.push_back(new);
         TurnStatus::Queued
     }
 
@@ -194,6 +195,28 @@ impl<A> TurnQueue<A> {
         self.retain(|known| {
             known.session != session || known.request_id > id || known.request.is_attempt()
         });
+    }
+
+    /// Records whether the session's commit waits for memory at its node or proxy, as of the request `id`.
+    pub fn set_awaits_room(&mut self, session: SessionKey, id: u64, awaits_room: bool) {
+        for granted in &mut self.granted_turns {
+            if granted.turn.session == session && granted.turn.request_id <= id {
+                granted.awaits_room = awaits_room;
+            }
+        }
+    }
+
+    /// A running turn of this kind whose client waits for memory: at its node or proxy, or else at the master.
+    pub fn turn_without_room(
+        &self,
+        kind: TurnKind,
+        awaits_masters_room: impl Fn(SessionKey) -> bool,
+        now: Now,
+    ) -> Option<&QueuedTurn<A>> {
+        let mut turns = self.running_turns(now).filter(|granted| granted.turn.request.kind == kind);
+        let found =
+            turns.find(|granted| granted.awaits_room || awaits_masters_room(granted.turn.session));
+        found.map(|granted| &granted.turn)
     }
 
     /// Keeps only the turns and the requests for which `keep` returns true.
@@ -214,7 +237,8 @@ impl<A> TurnQueue<A> {
     }
 
     fn count_wide_turns(&mut self, now: Now) {
-        let wide = self.running_turns(now).filter(|granted| granted.turn.request.is_wide_attempt());
+        let awaited = self.running_turns(now).filter(|granted| granted.awaited_since.is_some());
+        let wide = awaited.filter(|granted| granted.turn.request.is_wide_attempt());
         self.wide_share.count(wide.map(GrantedTurn::ends_us).max(), now);
     }
 
@@ -233,6 +257,10 @@ impl<A> TurnQueue<A> {
         self.granted_turns.iter().filter(move |granted| granted.is_running(now))
     }
 
+    fn running_commit_turn(&self, now: Now) -> Option<&QueuedTurn<A>> {
+        self.running_turns(now).map(|granted| &granted.turn).find(|turn| !turn.request.is_attempt())
+    }
+
     #[cfg(test)]
     pub fn is_free(&self, now: Now) -> bool {
         self.running_turns(now).next().is_none()
@@ -243,6 +271,16 @@ impl<A> TurnQueue<A> {
         self.granted_turns.iter().any(|granted| granted.turn.session == session)
     }
 
+    /// Removes a request for a wide turn, if those have used up their share. The caller must answer it.
+    pub fn decline_next_turn(&mut self, now: Now) -> Option<QueuedTurn<A>> {
+        self.count_wide_turns(now);
+        if !self.wide_share.is_used_up(now) || mutant!(ShareAwaited) {
+            return None;
+        }
+        let place = self.waiting.iter().position(|turn| turn.request.is_wide_attempt())?;
+        self.waiting.remove(place)
+    }
+
     /// Grants the next turn, if one may begin. The caller must answer its request. `delays_held_commit` says whether a
     /// turn would delay a commit that waits already. Such a turn waits too, or overlapping turns could starve it.
     pub fn grant_next_turn(
@@ -251,7 +289,7 @@ impl<A> TurnQueue<A> {
         now: Now,
     ) -> Option<&QueuedTurn<A>> {
         self.mark_expired_turns(now);
-        if self.running_turns(now).any(|granted| !granted.turn.request.is_attempt()) {
+        if self.running_commit_turn(now).is_some() {
             return None;
         }
         let may_begin = |(place, next): (usize, &QueuedTurn<A>)| match next.request.kind {
@@ -259,7 +297,11 @@ impl<A> TurnQueue<A> {
                 self.running_turns(now).all(|granted| granted.turn.session == next.session)
             }
             TurnKind::Commit => true,
-            TurnKind::Attempt => self.may_attempt_begin(place, now) && !delays_held_commit(next),
+            TurnKind::Attempt => {
+                !(next.request.is_wide_attempt() && self.wide_share.is_used_up(now))
+                    && self.turn_before_attempt(place, now).is_none()
+                    && !delays_held_commit(next)
+            }
         };
         let place = self.waiting.iter().enumerate().position(may_begin)?;
         let mut turn = self.waiting.remove(place)?;
@@ -276,23 +318,21 @@ impl<A> TurnQueue<A> {
             has_expired: false,
             delayed_commit_count: 0,
             awaited_since: None,
+            awaits_room: false,
         });
-        self.count_wide_turns(now);
         self.granted_turns.last().map(|granted| &granted.turn)
     }
 
-    /// Whether the attempt turn at this place in the queue has no rival that runs, or that has asked earlier.
-    fn may_attempt_begin(&self, place: usize, now: Now) -> bool {
-        let request = &self.waiting[place].request;
-        let must_rest =
-            |request: &TurnRequest| self.wide_share.is_used_up(now) && request.is_wide_attempt();
-        let running = self.running_turns(now).map(|granted| &granted.turn.request);
-        let earlier = self.waiting.range(..place).map(|turn| &turn.request);
-        let mut others = running.chain(earlier.filter(|other| !must_rest(other)));
-        place < COMPARED_REQUESTS_MAX
-            && self.running_turns(now).count() < RUNNING_ATTEMPTS_MAX
-            && !must_rest(request)
-            && !others.any(|other| other.scope.competes_with(&request.scope))
+    /// What keeps the attempt turn at this place in the queue from beginning: a rival that runs or has asked earlier,
+    /// or the oldest turn if there are too many.
+    fn turn_before_attempt(&self, place: usize, now: Now) -> Option<&QueuedTurn<A>> {
+        let running = self.running_turns(now).map(|granted| &granted.turn);
+        let mut others = running.chain(self.waiting.range(..place));
+        if place >= COMPARED_REQUESTS_MAX || self.running_turns(now).count() >= RUNNING_ATTEMPTS_MAX
+        {
+            return others.next();
+        }
+        others.find(|other| other.request.scope.competes_with(&self.waiting[place].request.scope))
     }
 
     /// The turn of another session for which this commit of `session` must wait, if any. The commit then counts as
@@ -323,7 +363,8 @@ impl<A> TurnQueue<A> {
         self.granted_turns.iter_mut().for_each(|granted| granted.delayed_commit_count = 0);
     }
 
-    /// The running turns for which others wait. A request waits for its oldest rival, or else for the commit turn.
+    /// The running turns for which others wait. A request waits for its oldest rival, or else for the commit turn. To
+    /// be called after all changes, since the wide ones among these turns are charged until the next call.
     pub fn awaited_turns(&mut self, now: Now) -> Vec<AwaitedTurn> {
         let compared = self.waiting.iter().take(COMPARED_REQUESTS_MAX).map(|turn| &turn.request);
         let mut attempts = Vec::from_iter(compared.filter(|request| request.is_attempt()));
@@ -347,7 +388,32 @@ impl<A> TurnQueue<A> {
                 awaited_since,
             }));
         }
+        self.count_wide_turns(now);
         awaited
+    }
+
+    /// For whom each request waits. `client_of_held_commit` names a waiting commit that the turn would delay. No
+    /// turn begins during a pause of all commits.
+    pub fn waits<'a>(
+        &'a self,
+        client_of_held_commit: impl Fn(&QueuedTurn<A>) -> Option<&'a ClientName>,
+        wait_for_pause: impl Fn(&ClientName) -> Option<Wait>,
+        now: Now,
+    ) -> Vec<Wait> {
+        let commit_turn = self.running_commit_turn(now);
+        let wait = |(place, next): (usize, &QueuedTurn<A>)| {
+            if let Some(wait) = wait_for_pause(&next.request.client_name) {
+                return Some(wait);
+            }
+            let is_attempt = next.request.is_attempt();
+            let before = is_attempt.then(|| self.turn_before_attempt(place, now)).flatten();
+            let awaited = match before.or(commit_turn) {
+                Some(turn) => &turn.request.client_name,
+                None => client_of_held_commit(next).filter(|_| is_attempt)?,
+            };
+            Some(Wait::for_client(&next.request.client_name, WaitCause::Turn, awaited))
+        };
+        self.waiting.iter().enumerate().filter_map(wait).collect()
     }
 
     /// When the next turn expires, in microseconds of the monotonic clock.

@@ -4,8 +4,6 @@
 //! (`attempts`). It tells its client of all changes up to the turn. The master ends the turn when it gets the commit.
 //! The session releases the turn if the client aborts the commit, begins another transaction or leaves.
 
-use std::sync::Arc;
-
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
@@ -132,18 +130,6 @@ impl Sessions {
         self.request_turn(conn, request, CommandAwaitingTurn::Commit, wait_ms, now, out);
     }
 
-    /// Sets or removes the name under which the status shows a client whose turns make others wait.
-    pub fn set_client_name(&mut self, conn: ConnId, name: Option<String>) {
-        match name {
-            Some(name) => self.client_names.insert(conn, name.into()),
-            None => self.client_names.remove(&conn),
-        };
-    }
-
-    fn client_name(&self, conn: ConnId) -> Arc<str> {
-        self.client_names.get(&conn).cloned().unwrap_or_default()
-    }
-
     fn commit_turn_request(&self, conn: ConnId, hold_ms: u64) -> TurnRequest {
         let session = &self.sessions[&conn];
         TurnRequest {
@@ -214,7 +200,8 @@ impl Sessions {
             let Some(RequestedTurn { request_id: id, kind }) = session.requested_turn else {
                 continue;
             };
-            if kind == TurnKind::Commit && session.commit_base_seq.is_some() && left_ms > 0 {
+            let is_sending = session.commit_base_seq.is_some() && !session.awaits_room();
+            if kind == TurnKind::Commit && is_sending && left_ms > 0 {
                 self.session_by_request_id.insert(id, *conn);
                 let request = self.commit_turn_request(*conn, left_ms);
                 out.push(SessionAction::Ask { id, ask: RequestToMaster::Turn(request.into()) });
@@ -222,7 +209,7 @@ impl Sessions {
         }
     }
 
-    /// Handles the answer that a session has its turn.
+    /// Handles the answer that a session has its turn, or must continue without it.
     pub fn on_turn_granted(
         &mut self,
         id: u64,
@@ -238,7 +225,11 @@ impl Sessions {
         self.session_by_request_id.remove(&id);
         let Some(WaitState::Turn { then, .. }) = session.wait_state else { return };
         session.wait_state = None;
-        if turn.kind == TurnKind::Attempt {
+        if grant.is_declined {
+            session.starvation.on_turn_missed(now);
+            // A repeated request may still be on its way to the master.
+            self.release_turn(conn, out);
+        } else if turn.kind == TurnKind::Attempt {
             session.starvation.restart_attempt_clock(now);
             self.record_attempt_turn_holder(conn, now);
         }

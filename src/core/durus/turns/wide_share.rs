@@ -1,7 +1,8 @@
 //! Keeps wide turns, which also delay clients that are no rivals, to a fifth of the time.
 //!
-//! They may take a sixth of the time, and 2 s in advance. That makes 12 s in any minute, besides the turn that has
-//! begun last. So the short turns with which a single job begins need not wait.
+//! Only the time counts in which another client waits for a wide turn. That may be a sixth of the time, and 2 s in
+//! advance: 12 s in any minute, besides the turn that has begun last. So a single job gets the short turns with which
+//! it begins. Nobody waits for the share: while it is used up, attempts have no wide turn.
 
 use serde::{Deserialize, Serialize};
 
@@ -16,12 +17,12 @@ pub(super) struct WideTurnShare {
     /// When the time that wide turns have taken will have been earned.
     earned_at_us: u64,
     counted_until_us: u64,
-    /// When the last of the wide turns expires that were running at `counted_until_us`.
+    /// When the last of the wide turns expires that were awaited at `counted_until_us`.
     running_until_us: u64,
 }
 
 impl WideTurnShare {
-    /// Counts the time since the last call. To be called whenever a wide turn has begun or ended.
+    /// Counts the time since the last call. To be called whenever a wait for a wide turn has begun or ended.
     pub fn count(&mut self, running_until_us: Option<u64>, now: Now) {
         let taken_us = now.mono_us.min(self.running_until_us).saturating_sub(self.counted_until_us);
         self.earned_at_us =

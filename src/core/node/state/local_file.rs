@@ -245,8 +245,8 @@ impl LocalFile {
     }
 
     /// Records that a commit was refused for lack of disk space, so that no later copy of it is stored.
-    pub fn remember_refused_commit(&mut self, commit_id: CommitId) {
-        self.commit_checker.remember_refusal(commit_id, FinalRefusal::NoSpace);
+    pub fn remember_refused_commit(&mut self, commit_id: CommitId, refusal: FinalRefusal) {
+        self.commit_checker.remember_refusal(commit_id, refusal);
     }
 
     pub fn discard_incoming_pieces(&mut self) {

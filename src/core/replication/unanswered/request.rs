@@ -71,7 +71,11 @@ impl UnansweredRequest {
             self.copies = self.copies.saturating_add(1);
         }
         if self.is_outcome_query_sent {
-            let announced = Announcement { session: commit.session, bytes };
+            let announced = Announcement {
+                session: commit.session,
+                bytes,
+                client_name: commit.client_name.clone(),
+            };
             return RequestToMaster::CommitAgain {
                 commit_id: commit.commit_id,
                 full_send_count: self.copies,

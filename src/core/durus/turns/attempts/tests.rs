@@ -123,6 +123,35 @@ fn a_sync_whose_turn_does_not_come_is_answered_before_the_client_is_disconnected
 }
 
 #[test]
+fn a_declined_turn_begins_the_attempt_and_costs_the_client_nothing_that_it_has_earned() {
+    let mut node = starving();
+    // This turn is too short, and misses an object that the client has never loaded.
+    served(&mut node, b"S");
+    served(&mut node, &load(1));
+    node.later(100);
+    node.others_change(&[2]);
+    served(&mut node, &load(2));
+    for _ in 0..20 {
+        node.send(A, b"S");
+        let Some(SessionAction::Ask { id, ask: RequestToMaster::Turn(turn) }) = node.asked().pop()
+        else {
+            panic!()
+        };
+        assert_eq!((turn.hold_ms, turn.scope.protected_oids), (200, None));
+        let grant = TurnGrant { seq: node.store.applied, tail: None, is_declined: true };
+        node.sessions.on_turn_granted(id, &grant, node.now, &node.store, &mut node.out);
+        node.sync_all();
+        assert!(
+            !node.sent(A).is_empty() && matches!(node.asked_one(), SessionAction::Release { .. })
+        );
+        served(&mut node, &load(1));
+        node.later(300);
+        node.others_change(&[2]);
+        served(&mut node, &load(2));
+    }
+}
+
+#[test]
 fn a_sync_at_once_continues_the_turn_and_a_later_one_ends_it() {
     let mut node = starving();
     assert!(served(&mut node, b"S").is_some());

@@ -1,3 +1,5 @@
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::*;
@@ -68,6 +70,8 @@ fn commit(records: Vec<(Oid, Bytes)>) -> ForwardedCommit {
         read_set: None,
         claimed: Vec::new(),
         client_thread: None,
+        client_name: "a client".into(),
+        holds_room: false,
         form: Default::default(),
     }
 }
@@ -199,19 +203,52 @@ fn attempt_turns_wait_only_for_rivals_and_the_older_one_wins() {
     assert_eq!(begin(&mut turns, 2), Some(2));
 }
 
+fn declined(turns: &mut Queue, ms: u64) -> Option<u64> {
+    turns.decline_next_turn(at(ms)).map(|turn| turn.reply_to)
+}
+
 #[test]
-fn a_wide_turn_is_passed_only_while_it_waits_for_its_share_of_the_time() {
+fn a_wide_turn_that_delays_nobody_costs_no_share() {
     let mut turns = Queue::default();
-    turns.enqueue_request(turn(1).lasting(TurnKind::Attempt, 3000), at(0));
+    for of in 0..10 {
+        turns.enqueue_request(turn(of).lasting(TurnKind::Attempt, 30_000), at(30_000 * of));
+        assert_eq!(
+            (declined(&mut turns, 30_000 * of), begin(&mut turns, 30_000 * of)),
+            (None, Some(of))
+        );
+        assert!(turns.awaited_turns(at(30_000 * of)).is_empty());
+    }
+}
+
+#[test]
+fn wide_turns_are_declined_while_their_share_is_used_up() {
+    let mut turns = Queue::default();
+    turns.enqueue_request(turn(1).lasting(TurnKind::Attempt, 4000), at(0));
+    assert_eq!(begin(&mut turns, 0), Some(1));
+    turns.enqueue_request(turn(2).starving_for(7).protecting(&[7, 8]), at(1000));
+    turns.enqueue_request(turn(3).starving_for(7), at(1000));
+    turns.awaited_turns(at(1000));
+    assert_eq!([3400, 3401, 3402].map(|ms| declined(&mut turns, ms)), [None, Some(2), None]);
+    assert_eq!([3999, 4000].map(|ms| begin(&mut turns, ms)), [None, Some(3)]);
+    for (ms, is_declined) in [(6999, true), (7000, false)] {
+        turns.enqueue_request(turn(4).lasting(TurnKind::Attempt, 100), at(ms));
+        assert_eq!(declined(&mut turns, ms).is_some(), is_declined);
+    }
+    assert_eq!(begin(&mut turns, 7000), Some(4));
+}
+
+#[test]
+fn each_request_names_the_client_that_it_waits_for() {
+    let mut turns = Queue::default();
+    turns.enqueue_request(turn(1).starving_for(7), at(0));
+    begin(&mut turns, 0);
     turns.enqueue_request(turn(2).starving_for(7).protecting(&[7, 8]), at(0));
-    turns.enqueue_request(turn(3).starving_for(7).lasting(TurnKind::Attempt, 3500), at(0));
-    assert_eq!([0, 2999, 3000].map(|ms| begin(&mut turns, ms)), [Some(1), None, Some(3)]);
-    turns.enqueue_request(turn(4).starving_for(8), at(6000));
-    assert_eq!([6000, 6500].map(|ms| begin(&mut turns, ms)), [None, Some(2)]);
-    turns.enqueue_request(turn(5).lasting(TurnKind::Attempt, 100), at(7000));
-    assert_eq!(begin(&mut turns, 7500), Some(4));
-    turns.end_turn_of_session(session(4), 2);
-    assert_eq!([11_999, 12_000].map(|ms| begin(&mut turns, ms)), [None, Some(5)]);
+    turns.enqueue_request(turn(3).starving_for(8), at(0));
+    turns.enqueue_request(turn(4).starving_for(9), at(0));
+    let held = ClientName::from("held");
+    let waits = turns.waits(|_| Some(&held), |_| None, at(1));
+    let awaited = Vec::from_iter(waits.iter().filter_map(|wait| wait.awaited_client.as_deref()));
+    assert_eq!(awaited, ["client 1", "client 2", "held"]);
 }
 
 #[test]
@@ -270,6 +307,6 @@ fn the_setting_shortens_turns_and_denies_those_that_cannot_help() {
 fn the_number_of_waiting_sessions_is_bounded() {
     let mut turns = Queue::default();
     turns.waiting.extend((0..WAITING_REQUESTS_MAX as u64).map(turn));
-    turns.enqueue_request(turn(u64::MAX), at(0));
+    assert_eq!(turns.enqueue_request(turn(u64::MAX), at(0)), TurnStatus::MayContinue);
     assert_eq!(turns.waiting.len(), WAITING_REQUESTS_MAX);
 }

@@ -83,7 +83,7 @@ fn a_turn_tells_the_client_of_changes_that_are_not_here_yet() {
         (Some([1, 2].into()), Some(Seq(10)))
     );
     let tail = UncommittedTail { epoch: Epoch(7), seq: Seq(11), oids: [2].into() };
-    let grant = TurnGrant { seq: Seq(11), tail: Some(tail) };
+    let grant = TurnGrant { seq: Seq(11), tail: Some(tail), is_declined: false };
     for _ in 0..2 {
         node.sessions.on_turn_granted(id, &grant, node.now, &node.store, &mut node.out);
     }

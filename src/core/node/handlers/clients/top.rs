@@ -10,11 +10,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::admin::listings::top::{
     ActivityCounts, ActivityWithTurns, AwaitedClient, COUNT_MS_MAX, NodeActivityReport, ROWS_MAX,
-    TopClient, TopObject, class_of,
+    TopClient, TopObject, WaitingClient, class_of,
 };
 use crate::admin::{data_reply, refusal};
 use crate::durus::TurnWait;
 use crate::durus::activity::{ActivityCounters, ClientCounts};
+use crate::durus::waits::{Wait, WaitTally};
 use crate::milestones::{self, Milestone};
 use crate::node::handlers::clients::DurusClientHandler;
 use crate::node::state::Context;
@@ -41,6 +42,7 @@ pub(super) struct ActivitySamplingRun {
     proxy_rows: BTreeMap<LinkId, (TopClient, u64)>,
     /// By name: the sum of the waits for a client's turns, and the longest one, in microseconds.
     waits_by_client: BTreeMap<String, (u64, u64)>,
+    masters_waits: WaitTally,
 }
 
 impl DurusClientHandler {
@@ -54,6 +56,7 @@ impl DurusClientHandler {
                 waiting_requests: Vec::new(),
                 proxy_rows: BTreeMap::new(),
                 waits_by_client: BTreeMap::new(),
+                masters_waits: WaitTally::default(),
             }
         });
         if counting.waiting_requests.len() < WAITING_REQUESTS_MAX {
@@ -66,6 +69,17 @@ impl DurusClientHandler {
 
     pub fn is_sampling_activity(&self) -> bool {
         self.activity_sampling.is_some()
+    }
+
+    /// `waits` gives the clients that this node keeps waiting as master. It is called only during a count.
+    pub fn count_masters_waits(&mut self, waits: impl FnOnce() -> Vec<Wait>, now: Now) {
+        if let Some(run) = &mut self.activity_sampling {
+            run.masters_waits.observe(waits(), now);
+        }
+    }
+
+    pub fn memory_waits(&self) -> Vec<Wait> {
+        self.sessions.memory_waits()
     }
 
     /// Adds the activity in a proxy's ping: the clients of a proxy that follows this node count like the node's own.
@@ -85,7 +99,7 @@ impl DurusClientHandler {
             loads: counted.loads.into(),
         };
         row.written_bytes = row.written_bytes.saturating_add(counted.written_bytes);
-        self.sessions.add_proxy_hot_objects(&counted.objects);
+        self.sessions.add_proxy_counts(counted);
     }
 
     pub fn name_client(&mut self, client: &NameClient, cx: &Context) {
@@ -97,7 +111,7 @@ impl DurusClientHandler {
     /// On the master: counts a wait for the metrics, the status and `ctl top`.
     pub fn on_turn_awaited(&mut self, wait: TurnWait, cx: &Context) {
         milestones::record_turn_wait(wait.kind, wait.added_us);
-        let client = name_of_awaited(&wait);
+        let client = name_for_people(&wait.client_name);
         if let Some(run) = &mut self.activity_sampling
             && (run.waits_by_client.len() < AWAITED_CLIENTS_MAX
                 || run.waits_by_client.contains_key(client))
@@ -119,15 +133,19 @@ impl DurusClientHandler {
 
     pub fn recent_turn_stall(&self, cx: &Context) -> Option<TurnStall> {
         let wait = self.longest_recent_wait(cx)?;
-        Some(TurnStall { client: name_of_awaited(wait).to_owned(), ms: wait.longest_us / 1000 })
+        Some(TurnStall {
+            client: name_for_people(&wait.client_name).to_owned(),
+            ms: wait.longest_us / 1000,
+        })
     }
 
     pub(super) fn answer_top_when_sampled(&mut self, cx: &mut Context) {
         let is_over = |run: &mut ActivitySamplingRun| {
             cx.now.since_ms(run.started_at) >= run.duration_ms.into()
         };
-        let Some(run) = self.activity_sampling.take_if(is_over) else { return };
-        let activity = self.sessions.stop_counting_activity();
+        let Some(mut run) = self.activity_sampling.take_if(is_over) else { return };
+        let mut activity = self.sessions.stop_counting_activity();
+        let waiting_clients = longest_waits([&mut run.masters_waits, &mut activity.memory_waits]);
         let mut top = NodeActivityReport {
             node: cx.control.member_name(cx.setup.id),
             seconds: cx.now.since_ms(run.started_at) as f64 / 1000.0,
@@ -157,7 +175,7 @@ impl DurusClientHandler {
         let mut awaited_clients = Vec::from_iter(run.waits_by_client.into_iter().map(awaited));
         awaited_clients.sort_by_key(|client| Reverse(client.total_wait_us));
         awaited_clients.truncate(ROWS_MAX);
-        let top = ActivityWithTurns { activity: top, awaited_clients };
+        let top = ActivityWithTurns { activity: top, awaited_clients, waiting_clients };
         for (request, id) in run.waiting_requests {
             cx.answer_request(request, data_reply(id, &top));
         }
@@ -175,12 +193,22 @@ impl DurusClientHandler {
     }
 }
 
-fn name_of_awaited(wait: &TurnWait) -> &str {
-    if wait.client_name.is_empty() {
-        "a client of an older node or proxy"
-    } else {
-        &wait.client_name
-    }
+/// A node also forgets the name of a client that has left.
+fn name_for_people(name: &str) -> &str {
+    if name.is_empty() { "a client that has left, or of an older node or proxy" } else { name }
+}
+
+fn longest_waits(tallies: [&mut WaitTally; 2]) -> Vec<WaitingClient> {
+    let row = |(wait, total_wait_us): (Wait, u64)| WaitingClient {
+        client: name_for_people(&wait.client).to_owned(),
+        waits_for: wait.cause,
+        awaited_client: wait.awaited_client.map(|name| name_for_people(&name).to_owned()),
+        total_wait_us,
+    };
+    let mut rows = Vec::from_iter(tallies.into_iter().flat_map(WaitTally::take_sums).map(row));
+    rows.sort_by_key(|row| Reverse(row.total_wait_us));
+    rows.truncate(ROWS_MAX);
+    rows
 }
 
 fn busiest_objects(activity: &ActivityCounters, cx: &Context) -> Vec<TopObject> {

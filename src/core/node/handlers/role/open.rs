@@ -149,6 +149,10 @@ impl OpenMaster {
                 self.held.end_turn(&asker, session);
                 send_answer(asker, MasterAnswer::Done, cx);
             }
+            Request::AwaitsRoom { session } => {
+                self.held.on_turn_awaits_room(&asker, session);
+                send_answer(asker, MasterAnswer::Done, cx);
+            }
             Request::FreeSession { session } => {
                 let session = asker.session_key(session);
                 self.oids.pool_mut().free_session_oids(session);
@@ -229,8 +233,13 @@ impl OpenMaster {
         self.oids.request_block_if_low(self.epoch(), &self.registered, cx);
         self.syncs.poll(&self.replicator, cx);
         self.poll_commits_without_space(cx);
-        self.poll_held_commits_and_turns(cx);
-        self.poll_announced_commits(cx);
+        loop {
+            self.poll_held_commits_and_turns(cx);
+            self.poll_announced_commits(cx);
+            if !self.free_room_for_turns(cx) {
+                break;
+            }
+        }
         self.answer_first_root_waiters(cx);
         self.replicator.send_appends_to_slaves(cx);
     }

@@ -11,6 +11,7 @@ use super::OpenMaster;
 use super::asker::{RequestKey, send_answer, send_keepalive_to_proxy};
 use crate::delays::ANNOUNCEMENT_LASTS_MS;
 use crate::durus::memory::{CommitRoom, needs_room};
+use crate::durus::waits::{ClientName, Wait, WaitCause};
 use crate::durus::{Announcement, MasterAnswer, SessionHost, SessionKey};
 use crate::node::state::{Context, memory, peers};
 use crate::types::{BootId, CommitId, Now};
@@ -25,6 +26,7 @@ pub struct AnnouncedCommits {
 struct AnnouncedCommit {
     id: CommitId,
     session: SessionKey,
+    client_name: ClientName,
     /// As in the last announcement.
     copy: u32,
     announced_at: Now,
@@ -51,7 +53,14 @@ impl AnnouncedCommits {
         let session = asker.session_key(announced.session);
         self.commits.insert(
             asker,
-            AnnouncedCommit { id, session, copy, announced_at: cx.now, is_expected: true },
+            AnnouncedCommit {
+                id,
+                session,
+                client_name: announced.client_name,
+                copy,
+                announced_at: cx.now,
+                is_expected: true,
+            },
         );
         self.room.claim(asker, announced.bytes);
         if self.room.is_granted(asker) {
@@ -59,6 +68,24 @@ impl AnnouncedCommits {
         } else {
             send_keepalive_to_proxy(asker, cx);
         }
+    }
+
+    pub fn holds_room(&self, asker: RequestKey) -> bool {
+        self.room.is_granted(asker)
+    }
+
+    pub fn awaits_room(&self, session: SessionKey) -> bool {
+        self.commits
+            .iter()
+            .any(|(asker, commit)| commit.session == session && !self.holds_room(*asker))
+    }
+
+    pub fn waits(&self, cx: &Context) -> impl Iterator<Item = Wait> {
+        let name = |asker| &self.commits[&asker].client_name;
+        let claims = self.room.waiting_claims(greatest_commit_bytes(cx));
+        claims.map(move |(asker, holder)| {
+            Wait::for_client(name(asker), WaitCause::Memory, name(holder))
+        })
     }
 
     pub fn on_arrived(&mut self, asker: &RequestKey) {
@@ -72,6 +99,10 @@ impl AnnouncedCommits {
             .values_mut()
             .for_each(|commit| commit.is_expected &= commit.session != session);
     }
+}
+
+fn greatest_commit_bytes(cx: &Context) -> u64 {
+    cx.memory.lowest_limit().map_or(u64::MAX, |limit| limit.commit_bytes)
 }
 
 impl OpenMaster {
@@ -104,8 +135,7 @@ impl OpenMaster {
             self.announced.commits.remove(&asker);
             self.announced.room.release(asker);
         }
-        let greatest = cx.memory.lowest_limit().map_or(u64::MAX, |limit| limit.commit_bytes);
-        for asker in self.announced.room.grant(greatest) {
+        for asker in self.announced.room.grant(greatest_commit_bytes(cx)) {
             send_answer(
                 asker,
                 MasterAnswer::SendRecords { copy: self.announced.commits[&asker].copy },

@@ -10,9 +10,13 @@ use super::OpenMaster;
 use super::acknowledged::ack_limit_for_requester;
 use super::asker::{RequestKey, send_answer};
 use super::full_disks::WithoutSpace;
+use super::held::HeldCommit;
 use super::large_commits::{LargeCommit, needs_several_steps};
-use crate::durus::{Announcement, CommitRequest, CommitVerdict, ForwardedCommit, MasterAnswer};
-use crate::milestones::{self, Milestone};
+use crate::durus::waits::{ClientName, Wait, WaitCause};
+use crate::durus::{
+    Announcement, CommitRequest, CommitVerdict, FinalRefusal, ForwardedCommit, MasterAnswer,
+};
+use crate::milestones::{self, ConflictCause, Milestone};
 use crate::node::handlers::role::master::replicator::PreparedTx;
 use crate::node::state::{Context, HandlerResult, memory};
 use crate::types::{CommitId, Epoch, Seq};
@@ -45,6 +49,36 @@ impl OpenMaster {
         without_space: WithoutSpace,
         cx: &mut Context,
     ) -> HandlerResult {
+        let verdict = self.check_commit(&asker, &commit, cx)?;
+        self.append_or_answer(asker, commit, verdict, builder, without_space, cx);
+        Ok(())
+    }
+
+    /// Refuses a delayed commit to free its memory, unless an earlier copy of it is in the chain.
+    fn refuse_for_room(
+        &mut self,
+        HeldCommit { asker, commit, .. }: HeldCommit,
+        cx: &mut Context,
+    ) -> HandlerResult {
+        let verdict = match self.check_commit(&asker, &commit, cx)? {
+            CommitVerdict::Accept => {
+                cx.file.remember_refused_commit(commit.commit_id, FinalRefusal::Conflict);
+                milestones::record_conflict(commit.commit_id, ConflictCause::Write);
+                let why = "it has waited for a turn, and a client with a turn needs its memory";
+                CommitVerdict::Conflict { why: why.into(), dead: Vec::new(), changed_by: Seq(0) }
+            }
+            verdict => verdict,
+        };
+        self.append_or_answer(asker, commit, verdict, None, WithoutSpace::Wait, cx);
+        Ok(())
+    }
+
+    fn check_commit(
+        &mut self,
+        asker: &RequestKey,
+        commit: &ForwardedCommit,
+        cx: &mut Context,
+    ) -> HandlerResult<CommitVerdict> {
         let session = asker.session_key(commit.session);
         self.oids.pool_mut().claim_from_proxy_block(session, &commit.claimed);
         let known_uncommitted_seq = match commit.uncommitted_tip_seen {
@@ -59,15 +93,25 @@ impl OpenMaster {
             records: &commit.records,
             read_set: commit.read_set.as_ref(),
         };
-        let verdict = self.decide_commit(&asker, &request, &commit, cx)?;
+        self.decide_commit(asker, &request, commit, cx)
+    }
+
+    fn append_or_answer(
+        &mut self,
+        asker: RequestKey,
+        commit: Arc<ForwardedCommit>,
+        verdict: CommitVerdict,
+        builder: Option<PreparedTx>,
+        without_space: WithoutSpace,
+        cx: &mut Context,
+    ) {
         if verdict != CommitVerdict::SendTouched {
             self.held.end_turn(&asker, commit.session);
         }
         let answer = match verdict {
             CommitVerdict::Accept if !self.commit_space.voters_have_space_for(&commit, cx) => {
                 if without_space == WithoutSpace::Wait {
-                    self.commit_space.hold_commit_for_space(asker, commit, cx);
-                    return Ok(());
+                    return self.commit_space.hold_commit_for_space(asker, commit, cx);
                 }
                 self.commit_space.refuse_commit_for_space(&commit, cx);
                 MasterAnswer::NoSpace
@@ -75,16 +119,10 @@ impl OpenMaster {
             CommitVerdict::Accept if builder.is_none() && needs_several_steps(&commit, cx) => {
                 assert!(self.large_commit.is_none(), "other commits are held meanwhile");
                 self.large_commit = Some(LargeCommit::new(asker, commit, cx));
-                return Ok(());
+                return;
             }
-            CommitVerdict::Accept => {
-                self.append_commit(asker, commit, builder, cx);
-                return Ok(());
-            }
-            CommitVerdict::InFlight(seq) => {
-                self.answers.await_transaction(seq, asker);
-                return Ok(());
-            }
+            CommitVerdict::Accept => return self.append_commit(asker, commit, builder, cx),
+            CommitVerdict::InFlight(seq) => return self.answers.await_transaction(seq, asker),
             CommitVerdict::AlreadyCommitted(seq) => MasterAnswer::Committed(seq),
             CommitVerdict::SendTouched => MasterAnswer::SendTouched,
             CommitVerdict::Conflict { why, dead, changed_by } => {
@@ -96,7 +134,6 @@ impl OpenMaster {
             CommitVerdict::Refused(why) => MasterAnswer::Refused(why),
         };
         self.answers.answer_commit(asker, answer, cx);
-        Ok(())
     }
 
     fn decide_commit(
@@ -201,16 +238,50 @@ impl OpenMaster {
         // delayed again, and built again after that.
         while !self.are_commits_paused(cx) {
             if let Some(released) = self.held.take_if_released(&self.registered, cx.now) {
-                for (asker, commit) in released {
+                for HeldCommit { asker, commit, .. } in released {
                     if let Err(why) = self.on_commit(asker, commit, cx) {
                         slog::warn!(cx.log, "can't check a delayed commit"; "why" => why.reason());
                     }
                 }
-            } else if !self.held.grant_next_turn(cx) {
+            } else if !self.held.answer_next_turn_request(cx) {
                 break;
             }
         }
         self.held.report_turn_waits(cx);
+    }
+
+    /// Ends the waits in which a turn and the memory of a delayed commit could need each other (`held`). Returns
+    /// whether anything has changed.
+    pub(super) fn free_room_for_turns(&mut self, cx: &mut Context) -> bool {
+        if self.are_commits_paused(cx) {
+            return false;
+        }
+        let Some(blocking) = self.held.take_commits_that_block_room(&self.announced, cx) else {
+            return false;
+        };
+        for held in blocking {
+            if self.registered.has_sender(&held.asker)
+                && let Err(why) = self.refuse_for_room(held, cx)
+            {
+                slog::warn!(cx.log, "can't check a delayed commit"; "why" => why.reason());
+            }
+        }
+        true
+    }
+
+    /// All clients whose requests this master keeps back.
+    pub fn waits(&self, cx: &Context) -> Vec<Wait> {
+        let wait_for_pause = |client: &ClientName| match &self.large_commit {
+            Some(large) => {
+                Some(Wait::for_client(client, WaitCause::LargeCommit, large.client_name()))
+            }
+            None => {
+                self.handover.target(cx).map(|_| Wait::for_cluster(client, WaitCause::Handover))
+            }
+        };
+        let mut waits = self.held.waits(wait_for_pause, cx);
+        waits.extend(self.announced.waits(cx).chain(self.commit_space.waits()));
+        waits
     }
 
     pub fn is_building_large_commit(&self) -> bool {

@@ -14,7 +14,8 @@ use serde::{Deserialize, Serialize};
 use super::asker::RequestKey;
 use super::register::Registrations;
 use crate::delays::{NO_SPACE_REFUSAL_DELAY_MS, NO_SPACE_REPORTED_MS, SPACE_ELECTION_WAIT_MS};
-use crate::durus::ForwardedCommit;
+use crate::durus::waits::{Wait, WaitCause};
+use crate::durus::{FinalRefusal, ForwardedCommit};
 use crate::node::state::{Context, WaitingCommits, local_file, peers};
 use crate::policy::commit_space::{self, Admission, VoterSpace};
 use crate::policy::disk_space::{self, FREE_BYTES_MIN};
@@ -118,6 +119,11 @@ impl CommitSpace {
         self.waiting.iter().any(|waiting| waiting.request_key == *asker)
     }
 
+    pub fn waits(&self) -> impl Iterator<Item = Wait> {
+        let commits = self.waiting.iter().map(|waiting| &waiting.commit);
+        commits.map(|commit| Wait::for_cluster(&commit.client_name, WaitCause::DiskSpace))
+    }
+
     pub fn longest_waiting_bytes(&self) -> Option<u64> {
         self.transaction_lengths().max()
     }
@@ -215,7 +221,7 @@ impl CommitSpace {
 
     /// Makes the refusal of a commit final, and reports it.
     pub fn refuse_commit_for_space(&mut self, commit: &ForwardedCommit, cx: &mut Context) {
-        cx.file.remember_refused_commit(commit.commit_id);
+        cx.file.remember_refused_commit(commit.commit_id, FinalRefusal::NoSpace);
         let bytes = estimated_tx_bytes(commit);
         let is_news = self.recently_refused_bytes(cx.now).is_none();
         self.last_refused_len_and_time = Some((bytes, cx.now));

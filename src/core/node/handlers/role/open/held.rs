@@ -1,34 +1,55 @@
 //! Turns, and the commits that the master must delay before it checks them: until another session's turn ends
 //! (`durus::TurnQueue`), or during a *pause* of all commits (`handover`, `large_commits`). Each delay is bounded.
+//!
+//! A delayed commit keeps its bytes in memory. Under a memory limit, the client of a turn may need that room for its
+//! own commit, also by way of other clients. So while such a client waits for room, a commit turn ends, and the long
+//! commits that attempt turns delay are refused. Ending an attempt turn instead would let its client starve.
 
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::announced::AnnouncedCommits;
 use super::asker::{RequestKey, send_answer, send_keepalive_to_proxy};
 use super::register::Registrations;
+use crate::durus::waits::{ClientName, Wait, WaitCause};
 use crate::durus::{
-    ClientThread, ForwardedCommit, MasterAnswer, QueuedTurn, TurnGrant, TurnQueue, TurnRequest,
-    TurnStatus, TurnWaitMeter, UncommittedTail, allowed_turn_ms,
+    ClientThread, ForwardedCommit, MasterAnswer, QueuedTurn, TurnGrant, TurnKind, TurnQueue,
+    TurnRequest, TurnStatus, TurnWaitMeter, UncommittedTail, allowed_turn_ms,
 };
 use crate::node::state::{Context, Event};
 use crate::types::{Now, Seq};
 
 #[derive(Default, Serialize, Deserialize)]
 pub struct HeldCommits {
-    commits: Vec<(RequestKey, Arc<ForwardedCommit>)>,
-    /// Some of the commits were delayed by a pause, and need not wait for the end of a turn.
-    has_non_turn_holds: bool,
+    commits: Vec<HeldCommit>,
+    /// The commits must be checked again although no turn has ended, such as after a pause.
+    is_check_due: bool,
     turn_queue: TurnQueue<RequestKey>,
     turn_wait_meter: TurnWaitMeter,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct HeldCommit {
+    pub asker: RequestKey,
+    pub commit: Arc<ForwardedCommit>,
+    /// The kind and the client of the turn that delays the commit. None: it has arrived during a pause.
+    awaited_turn: Option<(TurnKind, ClientName)>,
+}
+
+impl HeldCommit {
+    fn would_wait_for(&self, turn: &QueuedTurn<RequestKey>, cx: &Context) -> bool {
+        let exists = |oid| cx.file.shelf().contains(oid);
+        turn.delays_commit(self.asker.session_key(self.commit.session), &self.commit, &exists)
+    }
 }
 
 impl HeldCommits {
     // ---- commits ----
 
     pub fn hold_during_pause(&mut self, asker: RequestKey, commit: Arc<ForwardedCommit>) {
-        self.has_non_turn_holds = true;
-        self.commits.push((asker, commit));
+        self.is_check_due = true;
+        self.commits.push(HeldCommit { asker, commit, awaited_turn: None });
     }
 
     pub fn hold_for_turn_or_return(
@@ -43,9 +64,11 @@ impl HeldCommits {
         let Some(turn) = awaited else { return Some(commit) };
         slog::debug!(cx.log, "commit: waits for a turn"; "trace" => %commit.commit_id,
             "turn" => turn.kind.name(), "of" => &*turn.client_name);
+        let awaited_turn = Some((turn.kind, turn.client_name.clone()));
+        self.turn_queue.set_awaits_room(session, asker.request_id, false);
         // The data has arrived, and other commits must not wait for an attempt turn because this one does.
         self.turn_queue.end_commit_turn(session, asker.request_id);
-        self.commits.push((asker, commit));
+        self.commits.push(HeldCommit { asker, commit, awaited_turn });
         None
     }
 
@@ -54,20 +77,68 @@ impl HeldCommits {
         &mut self,
         registered: &Registrations,
         now: Now,
-    ) -> Option<Vec<(RequestKey, Arc<ForwardedCommit>)>> {
-        let has_pause_ended = std::mem::take(&mut self.has_non_turn_holds);
-        if !self.turn_queue.take_has_turn_ended(now) && !has_pause_ended {
+    ) -> Option<Vec<HeldCommit>> {
+        let is_check_due = std::mem::take(&mut self.is_check_due);
+        if !self.turn_queue.take_has_turn_ended(now) && !is_check_due {
             return None;
         }
         self.turn_queue.forget_delayed_commits();
         let mut held = std::mem::take(&mut self.commits);
         // The next process of the node may have given the same oids to other sessions.
-        held.retain(|(asker, _)| registered.has_sender(asker));
+        held.retain(|held| registered.has_sender(&held.asker));
         // The commit for which the others have waited goes first.
-        held.sort_by_key(|(asker, commit)| {
+        held.sort_by_key(|HeldCommit { asker, commit, .. }| {
             !self.turn_queue.was_granted_to(asker.session_key(commit.session))
         });
         Some(held)
+    }
+
+    /// Frees the memory of delayed commits if the client of a turn waits for room. None if there is nothing to do.
+    /// Otherwise the caller must refuse the returned commits, and check the others again.
+    pub fn take_commits_that_block_room(
+        &mut self,
+        announced: &AnnouncedCommits,
+        cx: &Context,
+    ) -> Option<Vec<HeldCommit>> {
+        let holds_room =
+            |held: &HeldCommit| held.commit.holds_room || announced.holds_room(held.asker);
+        if !self.commits.iter().any(holds_room) || mutant!(DelayedCommitKeepsRoom) {
+            return None;
+        }
+        let awaits_room = |session| announced.awaits_room(session);
+        if let Some(turn) = self.turn_queue.turn_without_room(TurnKind::Commit, awaits_room, cx.now)
+        {
+            self.turn_queue.end_commit_turn(turn.session, turn.request_id);
+            return Some(Vec::new());
+        }
+        self.turn_queue.turn_without_room(TurnKind::Attempt, awaits_room, cx.now)?;
+        let blocks = |held: &mut HeldCommit| {
+            holds_room(held) && matches!(held.awaited_turn, Some((TurnKind::Attempt, _)))
+        };
+        let blocking = Vec::from_iter(self.commits.extract_if(.., blocks));
+        self.is_check_due |= !blocking.is_empty();
+        (!blocking.is_empty()).then_some(blocking)
+    }
+
+    /// The commits and the requests for turns that wait. `wait_for_pause` is None unless all commits are paused.
+    pub fn waits(
+        &self,
+        wait_for_pause: impl Fn(&ClientName) -> Option<Wait>,
+        cx: &Context,
+    ) -> Vec<Wait> {
+        let client_of_held_commit = |turn: &QueuedTurn<RequestKey>| {
+            let held = self.commits.iter().find(|held| held.would_wait_for(turn, cx))?;
+            Some(&held.commit.client_name)
+        };
+        let commits = self.commits.iter().filter_map(|held| {
+            let client = &held.commit.client_name;
+            let turn = held.awaited_turn.as_ref();
+            let for_turn =
+                turn.map(|(_, holder)| Wait::for_client(client, WaitCause::Turn, holder));
+            wait_for_pause(client).or(for_turn)
+        });
+        let requests = self.turn_queue.waits(client_of_held_commit, &wait_for_pause, cx.now);
+        commits.chain(requests).collect()
     }
 
     pub fn count(&self) -> usize {
@@ -75,17 +146,17 @@ impl HeldCommits {
     }
 
     pub fn contains(&self, asker: &RequestKey) -> bool {
-        self.commits.iter().any(|(held, _)| held == asker)
+        self.commits.iter().any(|held| held.asker == *asker)
     }
 
     pub fn answer_still_held(&self, asker: RequestKey, cx: &mut Context) {
-        let held = self.commits.iter().find(|(held, _)| *held == asker);
-        send_still_waiting(asker, held.and_then(|(_, commit)| commit.client_thread), cx);
+        let held = self.commits.iter().find(|held| held.asker == asker);
+        send_still_waiting(asker, held.and_then(|held| held.commit.client_thread), cx);
     }
 
     // ---- turns ----
 
-    /// A session asks for a turn. `grant_next_turn` grants it.
+    /// A session asks for a turn. `answer_next_turn_request` grants it.
     pub fn on_turn_request(&mut self, asker: RequestKey, request: TurnRequest, cx: &mut Context) {
         let TurnRequest { report_changes_after, thread, .. } = request;
         let max_ms = cx.setup.limits.turn_ms_max().min(cx.settings.turn_ms_max);
@@ -102,19 +173,31 @@ impl HeldCommits {
         }
     }
 
-    /// Returns whether a turn could begin.
-    pub fn grant_next_turn(&mut self, cx: &mut Context) -> bool {
-        let exists = |oid| cx.file.shelf().contains(oid);
+    /// Grants or declines a request for a turn. Returns whether there was one to answer.
+    pub fn answer_next_turn_request(&mut self, cx: &mut Context) -> bool {
+        if let Some(turn) = self.turn_queue.decline_next_turn(cx.now) {
+            slog::debug!(cx.log, "turn: declined, since wide turns have used up their share of the time";
+                "of" => &*turn.request.client_name);
+            let grant = TurnGrant {
+                is_declined: true,
+                ..turn_grant(turn.request.report_changes_after, cx)
+            };
+            send_answer(turn.reply_to, MasterAnswer::Turn(grant), cx);
+            return true;
+        }
         let delays_held_commit = |turn: &QueuedTurn<RequestKey>| {
-            self.commits.iter().any(|(asker, commit)| {
-                turn.delays_commit(asker.session_key(commit.session), commit, &exists)
-            })
+            self.commits.iter().any(|held| held.would_wait_for(turn, cx))
         };
         let Some(turn) = self.turn_queue.grant_next_turn(delays_held_commit, cx.now) else {
             return false;
         };
         send_turn_grant(turn.reply_to, turn.request.report_changes_after, cx);
         true
+    }
+
+    /// The session cannot read its commit while others hold the memory of its node or proxy.
+    pub fn on_turn_awaits_room(&mut self, asker: &RequestKey, session: u64) {
+        self.turn_queue.set_awaits_room(asker.session_key(session), asker.request_id, true);
     }
 
     /// Ends the turn that the session requested before this request, since the session no longer needs it.
@@ -139,12 +222,16 @@ impl HeldCommits {
 
 /// Lets a session continue, and names the changes after `changes_after` if it has asked for them.
 fn send_turn_grant(asker: RequestKey, changes_after: Option<Seq>, cx: &mut Context) {
+    send_answer(asker, MasterAnswer::Turn(turn_grant(changes_after, cx)), cx);
+}
+
+fn turn_grant(changes_after: Option<Seq>, cx: &Context) -> TurnGrant {
     let tip = cx.file.tip();
     let after =
         if !mutant!(TurnNamesOnlyUncommitted) { changes_after } else { Some(cx.file.committed()) };
     let oids = after.and_then(|after| cx.file.commit_checker().oids_changed_after(after));
     let tail = oids.map(|oids| UncommittedTail { epoch: tip.epoch, seq: tip.seq, oids });
-    send_answer(asker, MasterAnswer::Turn(TurnGrant { seq: tip.seq, tail }), cx);
+    TurnGrant { seq: tip.seq, tail, is_declined: false }
 }
 
 /// Answers a repeated request that must still wait.

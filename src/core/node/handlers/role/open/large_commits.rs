@@ -10,6 +10,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::asker::RequestKey;
+use crate::durus::waits::ClientName;
 use crate::durus::{CommitForm, ForwardedCommit};
 use crate::node::handlers::role::master::replicator::PreparedTx;
 use crate::node::state::Context;
@@ -42,6 +43,10 @@ impl LargeCommit {
 
     pub fn asker(&self) -> RequestKey {
         self.asker
+    }
+
+    pub fn client_name(&self) -> &ClientName {
+        &self.commit.client_name
     }
 
     /// Returns whether this piece was the last.
