@@ -222,7 +222,7 @@ mod tests {
         }
         let lengths = next.1.lock().unwrap();
         let kib = Vec::from_iter(lengths.windows(2).map(|pair| (pair[1] - pair[0]) >> 10));
-        assert_eq!(kib[..10], [256, 256, 256, 256, 256, 256, 256, 2048, 1920, 1808]);
-        assert!(kib[7..].is_sorted_by(|a, b| a >= b) && kib[kib.len() - 1] <= 272, "{kib:?}");
+        assert_eq!(kib[..10], [256, 256, 256, 256, 256, 256, 2048, 1920, 1808, 1712]);
+        assert!(kib[6..].is_sorted_by(|a, b| a >= b) && kib[kib.len() - 1] <= 272, "{kib:?}");
     }
 }
