@@ -3,7 +3,7 @@
 //! Further input of clients is held until every command is answered, or until it is clear that the cluster does not
 //! answer. Then the waiting commands are passed on as well. The next process is the next incarnation of the same proxy,
 //! so for the cluster it only changes its node. Saving changes nothing: if the handover fails, this process continues.
-//! The cache is not passed on.
+//! The cache and the turns are not passed on.
 
 use std::collections::BTreeMap;
 
@@ -214,6 +214,10 @@ impl Proxy {
         if on {
             self.held_inputs
                 .get_or_insert(HeldInputs { held_since: self.now, ..HeldInputs::default() });
+            // The handover waits for delayed commits, which must not wait for a client whose input it holds.
+            self.call_sessions(None, |sessions, now, _, actions| {
+                sessions.give_up_all_turns(now, actions)
+            });
         } else if let Some(hold) = self.held_inputs.take() {
             hold.inputs.into_iter().for_each(|input| self.on_client_input(input));
         }

@@ -27,7 +27,7 @@ use crate::ctl::CtlOutput;
 #[command(after_help = "\
 A conflict is blamed on every object that was in the client's cache and had changed.
 `packmaster shelf show FILE OID` prints an object. The nodes count only for this command.
-If another count runs, also of an interrupted command, this command waits for that one.
+If another count runs, also of an interrupted command, this command shows that one, whatever its length.
 Example: packmaster ctl top --for 10s")]
 pub struct Args {
     /// How long to count, at most 30s
@@ -84,6 +84,8 @@ pub(in crate::ctl) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Fai
         return Err(Failure::Unreachable(why.into()));
     }
     let objects = sum_object_counts(&tops);
+    // After an election, two nodes have counted as master.
+    awaited.sort_by_key(|client| Reverse(client.total_wait_us));
     waiting.sort_by_key(|client| Reverse(client.total_wait_us));
     let json = serde_json::json!({"version": 1, "cluster": status.cluster, "nodes": tops, "objects": objects,
         "awaited_clients": awaited, "waiting_clients": waiting, "missing": missing});

@@ -66,10 +66,13 @@ struct SavedSession {
 }
 
 impl Sessions {
-    /// Whether no session waits for anything but its client.
+    /// Whether no session waits for anything but its client, or for the memory of another client's commit.
     pub fn are_all_idle(&self) -> bool {
         self.sync_waiters.is_empty()
-            && self.sessions.values().all(|session| session.wait_state.is_none())
+            && self
+                .sessions
+                .values()
+                .all(|session| session.wait_state.is_none() || session.awaits_room())
     }
 
     pub fn open_connections(&self) -> impl Iterator<Item = ConnId> {

@@ -324,6 +324,20 @@ impl Sessions {
         self.update_timeout_and_memory(conn);
     }
 
+    /// Ends all turns and all waits for one, since the clients' further input will be held back.
+    pub fn give_up_all_turns(&mut self, now: Now, out: &mut Vec<SessionAction>) {
+        let asking = self.sessions.iter().filter(|(_, session)| session.requested_turn.is_some());
+        for conn in Vec::from_iter(asking.map(|(conn, _)| *conn)) {
+            let session = self.sessions.get_mut(&conn).expect("just seen");
+            if let Some(WaitState::Turn { then, .. }) = session.wait_state {
+                self.continue_without_turn(conn, then, now, out);
+            } else {
+                session.starvation.on_turn_missed(now);
+                self.release_turn(conn, out);
+            }
+        }
+    }
+
     /// Forgets the session's turn, and returns it.
     pub(in crate::durus) fn remove_requested_turn(
         &mut self,

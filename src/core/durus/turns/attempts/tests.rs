@@ -152,6 +152,26 @@ fn a_declined_turn_begins_the_attempt_and_costs_the_client_nothing_that_it_has_e
 }
 
 #[test]
+fn before_a_handover_no_session_has_a_turn_or_waits_for_one() {
+    for has_turn in [true, false] {
+        let mut node = starving();
+        if has_turn {
+            assert!(served(&mut node, b"S").is_some());
+        } else {
+            node.send(A, b"S");
+            node.asked_one();
+        }
+        node.sessions.give_up_all_turns(node.now, &mut node.out);
+        node.sync_all();
+        assert_eq!(node.sent(A).is_empty(), has_turn);
+        assert!(
+            matches!(node.asked_one(), SessionAction::Release { .. })
+                && node.sessions.are_all_idle()
+        );
+    }
+}
+
+#[test]
 fn a_sync_at_once_continues_the_turn_and_a_later_one_ends_it() {
     let mut node = starving();
     assert!(served(&mut node, b"S").is_some());
