@@ -9,6 +9,7 @@
 //! In the part `caches`, four web applications with small caches (`requests_bench.py`) share one node or proxy.
 //! In the part `bystanders`, two clients write objects of their own beside eight slow workers (`bystanders.py`).
 //! In the part `turns`, two clients write beside a long job, or beside workers with warm caches (`turn_costs.py`).
+//! In the part `uploads`, four web workers store large commits in shared folders (`uploads.py`).
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -20,17 +21,20 @@ use cluster_tests::invited::InvitedCluster;
 use cluster_tests::journal::median;
 use cluster_tests::ports::Ports;
 use cluster_tests::proxy::Proxy;
+use cluster_tests::python::Workload;
 use cluster_tests::{python, stock};
 use serde_json::{Value, json};
 
 use crate::requests::{Servers, drive};
-use crate::support::turns::in_turns;
+use crate::support::turns::{in_turns, print_head, row};
 use crate::support::{Options, WORK_LIMIT};
 
-pub const PARTS: &[&str] = &["nodes", "caches", "bystanders", "turns"];
+pub const PARTS: &[&str] = &["nodes", "caches", "bystanders", "turns", "uploads"];
 
 const SECONDS: f64 = 4.0;
 const RUNS: usize = 3;
+const UPLOAD_SECONDS: f64 = 60.0;
+const UPLOAD_RUNS: usize = 5;
 const WORKLOADS: [(&str, &str); 3] = [
     ("own", "read and write an own object"),
     ("others", "read 3 of 64, write an own one"),
@@ -50,6 +54,9 @@ pub fn run(options: &Options) {
     }
     if options.wants("turns") {
         rows.extend(with_and_without_turns(options));
+    }
+    if options.wants("uploads") {
+        rows.extend(uploads_with_and_without_turns(options));
     }
     println!("{}", json!({ "benchmark": "contention", "rows": rows }));
 }
@@ -93,6 +100,34 @@ fn with_and_without_turns(options: &Options) -> Vec<Value> {
         }
     }
     rows
+}
+
+/// The workers mostly sleep, so the two clusters of a pair run at the same time. They get the same requests.
+fn uploads_with_and_without_turns(options: &Options) -> Vec<Value> {
+    let seconds = options.seconds(UPLOAD_SECONDS).to_string();
+    let pair = |round: usize| {
+        let clusters = [(); 2].map(|()| InvitedCluster::start());
+        clusters[0].ctl("config set turn.max 0s");
+        let workloads = clusters.each_ref().map(|cluster| {
+            let (address, seed) = (cluster.proxy.to_string(), round.to_string());
+            Workload::start("uploads.py", &[&address, "--seconds", &seconds, "--seed", &seed])
+        });
+        workloads.map(|workload| workload.finish_within(WORK_LIMIT))
+    };
+    let pairs = Vec::from_iter((0..options.rounds(UPLOAD_RUNS)).map(pair));
+    println!("uploads: A has turn.max 0s, and B has turns");
+    print_head();
+    let figures = [
+        ("slowest_s", "the slowest request, s", "at most 1.1"),
+        ("succeeded", "requests that succeed", "at least 0.9"),
+    ];
+    let compare = |(key, what, target): (&str, &str, &str)| {
+        let [without, with] = [0, 1].map(|which| {
+            Vec::from_iter(pairs.iter().map(|pair| pair[which][key].as_f64().expect("a figure")))
+        });
+        row(what, target, &without, &with)
+    };
+    figures.map(compare).into()
 }
 
 /// Each round measures a server without workers, with competing ones and with idle ones, so the shares are paired.
