@@ -118,6 +118,8 @@ fn entries(directory: PathBuf) -> impl Iterator<Item = PathBuf> {
 /// A line of the mount table.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Mount {
+    /// The major and minor number of the file system. On Btrfs, `stat` gives each subvolume other numbers.
+    pub device: (u32, u32),
     /// What is mounted, as a path within its file system. A bind mount shows only a part of that.
     pub root: PathBuf,
     pub mount_point: PathBuf,
@@ -140,9 +142,11 @@ pub(crate) fn parse_mounts(table: &str) -> Vec<Mount> {
 fn parse_mount(line: &str) -> Option<Mount> {
     // The number of fields before the dash varies. The source, which follows the type, may be empty.
     let (of_mount, of_file_system) = line.split_once(" - ")?;
+    let (major, minor) = of_mount.split(' ').nth(2)?.split_once(':')?;
     let mut paths = of_mount.split(' ').skip(3).map(decode_path);
     let mut words = of_file_system.split(' ');
     Some(Mount {
+        device: (major.parse().ok()?, minor.parse().ok()?),
         root: paths.next()?,
         mount_point: paths.next()?,
         file_system: words.next()?.to_owned(),
@@ -184,6 +188,7 @@ mod tests {
 
     fn mount(root: &str, mount_point: &str, file_system: &str, options: &str) -> Mount {
         Mount {
+            device: (8, 1),
             root: root.into(),
             mount_point: mount_point.into(),
             file_system: file_system.into(),
@@ -195,7 +200,7 @@ mod tests {
     fn a_mount_may_have_optional_fields_and_no_source() {
         let table = "21 1 8:1 / / rw,relatime - ext4 /dev/a rw,discard\n\
             22 21 8:1 /a\\040b /c\\040-\\040d ro shared:1 master:2 - ext4 /dev/a rw\n\
-            23 21 0:36 / /cg rw - cgroup  rw,memory\n";
+            23 21 8:1 / /cg rw - cgroup  rw,memory\n";
         let wanted = [
             mount("/", "/", "ext4", "rw,discard"),
             mount("/a b", "/c - d", "ext4", "rw"),
@@ -207,7 +212,7 @@ mod tests {
     #[test]
     fn lines_of_another_form_are_skipped() {
         let table =
-            "\n21 1 8:1 / / rw\n22 1 8:1 / - ext4 /dev/a rw\n23 1 0:2 / /tmp rw - tmpfs tmpfs rw\n";
+            "\n21 1 8:1 / / rw\n22 1 8:1 / - ext4 /dev/a rw\n23 1 8:1 / /tmp rw - tmpfs tmpfs rw\n";
         assert_eq!(parse_mounts(table), [mount("/", "/tmp", "tmpfs", "rw")]);
     }
 

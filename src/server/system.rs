@@ -74,6 +74,22 @@ pub fn normalise_path(path: &Path) -> io::Result<PathBuf> {
     Ok(result)
 }
 
+/// The path without symbolic links. Unlike `canonicalize`, it need not exist, as on a disk that is not mounted.
+pub fn follow_links(path: &Path) -> PathBuf {
+    // The limit of Linux, from path_resolution(7).
+    const LINKS_MAX: usize = 40;
+    let mut path = normalise_path(path).unwrap_or_else(|_| path.to_owned());
+    for _ in 0..LINKS_MAX {
+        let Some(link) = path.ancestors().filter(|it| it.is_symlink()).last() else { break };
+        let below = path.strip_prefix(link).expect("it is an ancestor");
+        let target =
+            link.read_link().and_then(|it| normalise_path(&parent(link).join(it).join(below)));
+        let Ok(target) = target else { break };
+        path = target;
+    }
+    path
+}
+
 /// The failure of `verb` on the file `name`.
 pub fn disk_error(verb: &'static str, name: &str, source: io::Error) -> DiskError {
     crate::sudo::note_if_denied(&source);

@@ -8,6 +8,7 @@ mod hosts;
 mod lost_directory;
 mod memory;
 mod mishaps;
+mod moves;
 mod old_copy;
 mod operator;
 mod outgrown;

@@ -1,11 +1,14 @@
 //! Finds the node or proxy that a command means. `inventory` lists what the host has, `kinship` groups that into
-//! clusters, and `choice` has the rules. This file turns a choice into addresses, a directory, or an error.
+//! clusters, and `choice` has the rules. `twins` advises on directories of one node, by their `commits`.
+//! This file turns a choice into addresses, a directory, or an error.
 
 mod choice;
+mod commits;
 mod inventory;
 mod kinship;
 #[cfg(test)]
 mod tests;
+mod twins;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -21,9 +24,11 @@ use packmaster_server::system::is_same_file;
 
 use self::choice::Choice::{DefaultPorts, Found, Nothing, Several};
 pub(crate) use self::choice::{Choice, Purpose, choose};
+pub(crate) use self::commits::{Evidence, has_all_commits};
 pub(crate) use self::inventory::{
     Distance, Entry, Standing, State, inventory, processes_and_services,
 };
+pub(crate) use self::twins::describe_stopped;
 use super::units::SystemdUnit;
 use super::{Client, process};
 
@@ -129,8 +134,7 @@ pub(crate) fn describe(entry: &Entry) -> String {
     let denied = home.check_access().err().filter(|_| unit.is_none()).map(|why| why.to_string());
     let reason = unit.as_ref().and_then(|unit| Some(printable(&unit.state().ok()?.status_text)));
     let reason = reason.filter(|text| StatusKind::of(text) != Running).unwrap_or_default();
-    let start = unit.map(|unit| unit.systemctl_command_line("start"));
-    let start = start.unwrap_or_else(|| format!("packmaster join --data {path}"));
+    let start = start_command(home);
     let is_running = entry.socket.is_some() || process::find_pid_using(home).is_some();
     let copied = || {
         let state = if is_running { "runs" } else { "does not run" };
@@ -146,14 +150,31 @@ pub(crate) fn describe(entry: &Entry) -> String {
             "`packmaster leave` has ended {title}, in {path}. For another cluster, run this command in the directory \
              of one of its nodes"
         ),
+        State::Ended if let Some(copy) = &entry.replacement => format!(
+            "{path} was replaced by its copy, and must not be started. The database is in {}",
+            quoted(&copy.path().to_string_lossy())
+        ),
         State::Ended => format!("{path} has only the certificate of {title}: repeat its `join`"),
         _ if is_running && entry.is_node() && entry.socket.is_none() && reason.is_empty() => {
             format!("{title} runs in {path}, but does not answer yet. If it is starting, repeat this command")
         }
         _ if is_running => format!("{title} runs in {path}. {reason}"),
+        _ if entry.standing == Standing::Displaced && unit.is_none() => format!(
+            "{title} does not run. {path} was moved or copied, and has not run in this place. Only if the node has no \
+             newer directory: {start}"
+        ),
         _ if StatusKind::of(&reason) == CannotStart => format!("The service of {title} {reason}"),
         _ => format!("{title} does not run. To start it: {start}"),
     })
+}
+
+fn start_command(home: &EnrolmentDirectory) -> String {
+    let path = quoted(&home.path().to_string_lossy());
+    match SystemdUnit::find_for_directory(home).or_else(|| SystemdUnit::left_by(home)) {
+        Some(unit) if unit.is_written_for(home) => unit.systemctl_command_line("start"),
+        Some(unit) => unit.service_command_line(&path),
+        None => format!("packmaster join --data {path}"),
+    }
 }
 
 pub(crate) fn directories_in_use() -> Vec<EnrolmentDirectory> {

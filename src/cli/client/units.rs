@@ -9,10 +9,13 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use packmaster_core::admin::render::shell::quoted;
 use packmaster_core::admin::status::authority::CONFIG_FILE_NAME;
+use packmaster_server::enrolment::copy;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::sudo;
-use packmaster_server::system::{Account, user_name};
+use packmaster_server::system::{Account, follow_links, user_name};
 use rustix::process::geteuid;
+
+use super::process;
 
 pub(crate) const SYSTEM_UNITS: &str = "/etc/systemd/system";
 /// The name of the file that adapts a unit of the packages. It sorts before that of `systemctl edit`.
@@ -72,8 +75,28 @@ pub(crate) fn installed() -> Vec<SystemdUnit> {
 }
 
 impl SystemdUnit {
-    /// The unit for `home`. The units of the user who owns that directory are searched too.
     pub fn find_for_directory(home: &EnrolmentDirectory) -> Option<SystemdUnit> {
+        SystemdUnit::candidates_for(home).find(|unit| unit.node_dir.is_same(home))
+    }
+
+    /// The unit that still names a place which this directory has left. A copy that awaits an answer has none.
+    pub fn left_by(home: &EnrolmentDirectory) -> Option<SystemdUnit> {
+        let description = format!(" {}\nRequiresMountsFor=", home.title());
+        SystemdUnit::candidates_for(home).find(|unit| {
+            let place = &unit.node_dir;
+            let is_of_node = || {
+                if place.has_metadata() {
+                    place.is_copy_of(home)
+                } else {
+                    unit.has_text(&description)
+                }
+            };
+            copy::has_left(home, place) && is_of_node() && process::find_pid_using(place).is_none()
+        })
+    }
+
+    /// The installed units, and those of the user who owns this directory.
+    fn candidates_for(home: &EnrolmentDirectory) -> impl Iterator<Item = SystemdUnit> {
         let owner = home
             .path()
             .metadata()
@@ -81,8 +104,17 @@ impl SystemdUnit {
             .and_then(|directory| Account::lookup_by_uid(directory.uid()));
         let theirs = owner
             .map(|owner| read_units_in(&owner.home.join(".config/systemd/user"), Some(owner.name)));
-        let mut units = installed().into_iter().chain(theirs.into_iter().flatten());
-        units.find(|unit| unit.node_dir.is_same(home))
+        installed().into_iter().chain(theirs.into_iter().flatten())
+    }
+
+    fn has_text(&self, part: &str) -> bool {
+        std::fs::read_to_string(&self.file).is_ok_and(|text| text.contains(part))
+    }
+
+    /// Whether the unit knows where the directory really is. It does not after a move, also one that has left a link.
+    pub fn is_written_for(&self, home: &EnrolmentDirectory) -> bool {
+        let place = follow_links(self.node_dir.path()).to_string_lossy().replace('%', "%%");
+        self.node_dir.is_same(home) && self.has_text(&format!("\nRequiresMountsFor=\"{place}\"\n"))
     }
 
     /// Returns an error message with the remedy if the unit's directory has no configuration, not even one that
@@ -92,33 +124,41 @@ impl SystemdUnit {
         (is_missing(self.node_dir.configuration()) && is_missing(self.node_dir.left())).then(|| {
             format!(
                 "the service {} has its files in {}, but that directory is missing or empty. Mount its disk, or put \
-                 it back. If it is gone for good: {}",
+                 it back.\nIf it has moved: {}\nIf it is gone for good: {}",
                 self.name,
                 self.node_dir.path().display(),
+                self.service_command_line("NEW_DIRECTORY"),
                 self.removal_command()
             )
         })
     }
 
     pub fn removal_command(&self) -> String {
+        let directory = quoted(&self.node_dir.path().to_string_lossy());
+        self.service_command_line(&format!(
+            "--remove {directory}  # also deletes its environment file"
+        ))
+    }
+
+    /// The command line of `packmaster service` with these arguments, as the user would have to run it.
+    pub fn service_command_line(&self, arguments: &str) -> String {
         let needs_root = self.user.is_none() && !geteuid().is_root();
         let program = if needs_root {
             format!("sudo {}", sudo::program_path_for_sudo())
         } else {
             "packmaster".to_owned()
         };
-        format!("{program} service --remove {}", quoted(&self.node_dir.path().to_string_lossy()))
+        format!("{program} service {arguments}")
     }
 
     /// Whether this is the unit's name or its alias, without the suffix.
     pub fn answers_to(&self, name: &str) -> bool {
-        let has_alias = |text: String| text.contains(&format!("\nAlias={name}.service\n"));
         self.name == format!("{name}.service")
-            || std::fs::read_to_string(&self.file).is_ok_and(has_alias)
+            || self.has_text(&format!("\nAlias={name}.service\n"))
     }
 
     pub fn runs_proxy(&self) -> bool {
-        std::fs::read_to_string(&self.file).is_ok_and(|text| text.contains(" proxy --config "))
+        self.has_text(" proxy --config ")
     }
 
     pub fn is_packaged(&self) -> bool {

@@ -22,7 +22,7 @@ mod peers;
 mod proxies;
 pub(super) mod space;
 
-pub use copies::DIRECTORY_COPIED_CODE;
+pub use copies::{DIRECTORY_COPIED_CODE, ORIGINAL_MISSING_CODE};
 use serde::{Deserialize, Serialize};
 
 use self::Severity::{Critical, Info, Warning};
@@ -98,6 +98,7 @@ pub const PROBLEM_KINDS: &[ProblemKind] = &[
     problem_kind("turn_awaited", Info, load::find_awaited_turns),
     problem_kind("many_conflicts", Info, load::find_many_conflicts),
     problem_kind("import_doubtful", Info, data::find_suspicious_import),
+    problem_kind(ORIGINAL_MISSING_CODE, Info, copies::find_missing_originals),
     problem_kind("history_shortened", Info, space::find_short_history),
     problem_kind("needed_file_released", Info, space::find_removed_needed_files),
     problem_kind("restore_states_deleted", Info, data::find_lost_pre_restore_files),
@@ -218,6 +219,7 @@ struct Finding {
     advice: NextStep,
     is_added_to_summary: bool,
     is_advice_first: bool,
+    is_suggested: bool,
 }
 
 impl Finding {
@@ -229,6 +231,7 @@ impl Finding {
             advice,
             is_added_to_summary: true,
             is_advice_first: false,
+            is_suggested: false,
         }
     }
 
@@ -239,6 +242,11 @@ impl Finding {
     /// Puts the advice before all other steps, because this problem explains the verdict.
     fn advise_first(self) -> Finding {
         Finding { is_advice_first: true, ..self }
+    }
+
+    /// Adds only the advice to `next`, although no operator is needed.
+    fn suggest(self) -> Finding {
+        Finding { is_suggested: true, ..self.omit_from_summary() }
     }
 
     /// Adds nothing to `summary` and `next`, usually because they already explain the verdict with it.
@@ -280,8 +288,9 @@ pub(super) fn add_problems_to_status(
         None => steps.extend(removals_of_absent_members(view, status)),
     }
     let mut remedies = Vec::new();
-    for (kind, Finding { subject, text, advice, is_added_to_summary, is_advice_first }) in findings
-    {
+    for (kind, finding) in findings {
+        let Finding { subject, text, advice, is_added_to_summary, is_advice_first, is_suggested } =
+            finding;
         let advice = placed(advice);
         let problem = Problem {
             code: kind.code.to_owned(),
@@ -296,6 +305,7 @@ pub(super) fn add_problems_to_status(
                 steps.push(advice.clone());
             }
         }
+        steps.extend(is_suggested.then(|| advice.clone()));
         if is_advice_first {
             steps.retain(|step| *step != advice);
             steps.insert(0, advice.clone());

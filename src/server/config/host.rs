@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use super::{Config, Tls, host_and_port};
 use crate::procfs::{self, mount_points_in_fstab};
 use crate::security::{PemFilePaths, Role};
+use crate::system::follow_links;
 
 use HostConfigProblem::{Odd, Wrong};
 
@@ -40,14 +41,16 @@ impl HostSystemFiles {
         nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned()
     }
 
-    /// The mount point above `path` that is in /etc/fstab but has nothing mounted.
+    /// The innermost mount point of /etc/fstab above `path`, if it has nothing mounted. Links are followed.
     pub(crate) fn unmounted_mount_point(&self, path: &Path) -> Option<PathBuf> {
         let mounted = mount_points_in_fstab(&self.mounts);
-        let above = |point: &PathBuf| point.is_absolute() && path.starts_with(point);
-        let is_missing = |point: &PathBuf| !mounted.is_empty() && !mounted.contains(point);
-        mount_points_in_fstab(&self.fstab)
-            .into_iter()
-            .find(|point| above(point) && is_missing(point))
+        let path = follow_links(path);
+        let points =
+            mount_points_in_fstab(&self.fstab).into_iter().filter(|point| point.is_absolute());
+        let above =
+            points.map(|point| follow_links(&point)).filter(|point| path.starts_with(point));
+        let innermost = above.max_by_key(|point| point.components().count())?;
+        (!mounted.is_empty() && !mounted.contains(&innermost)).then_some(innermost)
     }
 
     fn lookup_in_hosts_file(&self, name: &str) -> Option<IpAddr> {
@@ -270,6 +273,33 @@ mod tests {
         one(&findings(mounted, no_dir), "wrong: log.file: there is no directory /no/such/dir");
         let relative = |config: &mut Config| config.log.file = Some("log".into());
         one(&findings(mounted, relative), "odd: log.file: log is a relative path");
+    }
+
+    #[test]
+    fn the_innermost_mount_point_counts_after_links_are_followed() {
+        let top = tempfile::tempdir().unwrap();
+        let top = top.path().canonicalize().unwrap();
+        fs::create_dir_all(top.join("var/srv")).unwrap();
+        for (link, target) in
+            [("srv", "var/srv"), ("data", "mnt/large/../large/shop"), ("loop", "loop")]
+        {
+            std::os::unix::fs::symlink(target, top.join(link)).unwrap();
+        }
+        let table = |points: &[&str]| {
+            String::from_iter(
+                points.iter().map(|it| format!("x {}/{it} ext4 rw 0 0\n", top.display())),
+            )
+        };
+        let unmounted = |mounted: &[&str], path: &str| {
+            let fstab = table(&["srv", "mnt", "mnt/large", "loop"]);
+            let host = HostSystemFiles { hosts: String::new(), fstab, mounts: table(mounted) };
+            host.unmounted_mount_point(&top.join(path))
+        };
+        for path in ["srv/shop", "var/srv/shop", "mnt/large/shop", "data"] {
+            assert_eq!(unmounted(&["var/srv", "mnt/large"], path), None, "{path}");
+        }
+        assert_eq!(unmounted(&["mnt"], "srv/shop"), Some(top.join("var/srv")));
+        assert_eq!(unmounted(&["mnt"], "data"), Some(top.join("mnt/large")));
     }
 
     #[test]

@@ -42,7 +42,7 @@ use crate::root;
 pub(crate) static SYNC_OBSERVER: OnceLock<fn(&str, Duration)> = OnceLock::new();
 
 /// The file whose lock shows that a process uses this directory.
-const LOCK_FILE_NAME: &str = "lock";
+pub(crate) const LOCK_FILE_NAME: &str = "lock";
 /// A removed file of at least this length is closed on another thread.
 const BACKGROUND_CLOSE_BYTES_MIN: u64 = 16 << 20;
 

@@ -6,6 +6,7 @@
 
 mod new_database;
 mod paths;
+mod replaced;
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -18,6 +19,10 @@ use serde::{Deserialize, Serialize};
 
 pub use self::new_database::{
     become_new_database, is_new_database_ordered, leave_addresses_of, order_new_database,
+};
+pub(super) use self::replaced::has_moved_back;
+pub use self::replaced::{
+    has_come_from_elsewhere, has_left, lock_without_writing, mark_as_replaced, originals_to_replace,
 };
 use super::home::{EnrolmentDirectory, is_read_denied, read_json, write_json};
 use super::{Result, refuse};
@@ -43,6 +48,8 @@ struct Record {
     answer: Option<Answer>,
     /// The host's name and the directory's inode at the time of the answer.
     answered_at: Option<(String, u64)>,
+    /// The places from which this node has moved away, or whose directories it has replaced.
+    left_places: Vec<PathBuf>,
 }
 
 pub fn record_path(home: &EnrolmentDirectory) -> PathBuf {
@@ -76,9 +83,17 @@ fn host_and_inode(home: &EnrolmentDirectory) -> Option<(String, u64)> {
 }
 
 pub fn record_answer(home: &EnrolmentDirectory, answer: Answer) -> Result<()> {
+    let left_places = match answer {
+        Answer::NewDatabase => Vec::new(),
+        Answer::ReplacesOriginal => {
+            let Record { originals, left_places, .. } = read_record(home)?;
+            [left_places, originals].concat()
+        }
+    };
+    let answered_at = host_and_inode(home);
     write_json(
         &record_path(home),
-        &Record { originals: Vec::new(), answer: Some(answer), answered_at: host_and_inode(home) },
+        &Record { originals: Vec::new(), answer: Some(answer), answered_at, left_places },
     )
 }
 
@@ -94,6 +109,18 @@ pub fn former_place(home: &EnrolmentDirectory) -> Option<EnrolmentDirectory> {
 /// The directory of which a running node's own is a copy. Unless it has started as a copy, this costs one system call.
 pub(crate) fn original_of_running(home: &EnrolmentDirectory) -> Option<EnrolmentDirectory> {
     awaits_answer(home).then(|| originals_of(home, &[]).into_iter().next())?
+}
+
+/// The place that a running node's directory was copied from, if that has no original now.
+pub(crate) fn missing_original_of_running(home: &EnrolmentDirectory) -> Option<EnrolmentDirectory> {
+    recorded_originals(home).pop().filter(|_| original_of_running(home).is_none())
+}
+
+/// Whether the clients of one node would reach the other.
+pub fn have_same_address(one: &EnrolmentDirectory, other: &EnrolmentDirectory) -> bool {
+    let address =
+        |home: &EnrolmentDirectory| Some(home.read_node().ok()?.check().ok()?.me().durus.clone());
+    address(one).is_some_and(|own| Some(own) == address(other))
 }
 
 /// The directories of which this one is a copy. An original that has moved is found if it is `in_use`, or
@@ -196,7 +223,8 @@ pub fn refuse_copied_proxy(home: &EnrolmentDirectory) -> Result<()> {
 /// Prepares a start in a directory that may have been moved or copied. Refuses the copy of one of several members.
 pub fn settle(home: &EnrolmentDirectory, in_use: &[EnrolmentDirectory]) -> Result<()> {
     if home.role() == Some(Role::Proxy) {
-        return refuse_copied_proxy(home);
+        refuse_copied_proxy(home)?;
+        return record_former_place(home, &[]);
     }
     if is_new_database_ordered(home) {
         become_new_database(home, &lock(home)?)?;
@@ -227,16 +255,26 @@ pub fn record_place(home: &EnrolmentDirectory, originals: &[EnrolmentDirectory])
     }
     let former = former_place(home);
     let _lock = former.as_ref().map(|_| lock(home)).transpose()?;
-    let known = read_record(home)?.originals;
-    let found = originals.iter().map(|original| original.path().to_owned());
-    let new = Vec::from_iter(found.filter(|path| former.is_some() || !known.contains(path)));
-    if !new.is_empty() {
-        write_json(
-            &record_path(home),
-            &Record { originals: [known, new].concat(), ..Record::default() },
-        )?;
-    }
+    record_former_place(home, originals)?;
+    home.remove_outdated_marker()?;
     former.map_or(Ok(()), |former| paths::rewrite(home, &former))
+}
+
+/// Records the `originals`. Without any, the directory has moved from its former place.
+fn record_former_place(home: &EnrolmentDirectory, originals: &[EnrolmentDirectory]) -> Result<()> {
+    let former = former_place(home).map(|former| former.path().to_owned());
+    let mut record = read_record(home)?;
+    let found = originals.iter().map(|original| original.path().to_owned());
+    let new =
+        Vec::from_iter(found.filter(|path| former.is_some() || !record.originals.contains(path)));
+    let has_moved = |path: &PathBuf| originals.iter().all(|it| it.path() != path);
+    let left = former.filter(|path| has_moved(path) && !record.left_places.contains(path));
+    if new.is_empty() && left.is_none() {
+        return Ok(());
+    }
+    record.originals.extend(new);
+    record.left_places.extend(left);
+    write_json(&record_path(home), &Record { answer: None, answered_at: None, ..record })
 }
 
 pub fn notice(copy: &EnrolmentDirectory, original: &EnrolmentDirectory) -> String {
@@ -256,9 +294,13 @@ pub fn answer_commands(copy: &EnrolmentDirectory) -> String {
     if has_other_members(copy) {
         return replace;
     }
-    format!(
-        "If this is a new database, such as a staging site: packmaster ctl copy new-database --data {data}\n{replace}"
-    )
+    let separate = format!(
+        "If this is a new database, such as a staging site, without the archive and the proxies: packmaster ctl copy \
+         new-database --data {data}"
+    );
+    let is_in_place =
+        originals_of(copy, &[]).iter().any(|original| have_same_address(original, copy));
+    if is_in_place { format!("{replace}\n{separate}") } else { format!("{separate}\n{replace}") }
 }
 
 /// The commands that make a second database from the running node in `original`.

@@ -174,7 +174,27 @@ impl EnrolmentDirectory {
         )
     }
 
+    /// The copy that has replaced this directory.
     pub(super) fn replacement(&self) -> Option<EnrolmentDirectory> {
+        self.copy_in_marker().filter(|_| !self.is_marker_outdated())
+    }
+
+    fn is_marker_outdated(&self) -> bool {
+        self.copy_in_marker().is_some_and(|copy| super::copy::has_moved_back(self, &copy))
+    }
+
+    /// To be called before the stored paths change, since they show that the marker is outdated.
+    pub(super) fn remove_outdated_marker(&self) -> Result<()> {
+        let marker = self.removal_marker_path();
+        if !self.is_marker_outdated() {
+            return Ok(());
+        }
+        std::fs::remove_file(&marker)
+            .and_then(|()| crate::disk::private::sync_dir(&self.0))
+            .map_err(|error| file_error(&marker, error))
+    }
+
+    fn copy_in_marker(&self) -> Option<EnrolmentDirectory> {
         let text = std::fs::read_to_string(self.removal_marker_path()).ok()?;
         Some(EnrolmentDirectory(text.strip_prefix(REPLACED_TEXT)?.strip_suffix('\n')?.into()))
     }
@@ -189,11 +209,11 @@ impl EnrolmentDirectory {
                  in {copy}"
             ));
         }
-        self.removal_marker_path().exists().then(|| {
+        (self.removal_marker_path().exists() && !self.is_marker_outdated()).then(|| {
             format!(
                 "the node in {directory} was removed from its cluster, so it does not start. Its data is out of date. \
                  To use this host again, move that directory away, and join with a new invitation. If the node runs as \
-                 a service: packmaster service --remove {directory}"
+                 a service, delete its unit and its environment file: packmaster service --remove {directory}"
             )
         })
     }

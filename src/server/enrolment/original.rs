@@ -4,6 +4,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use packmaster_core::admin::render::shell::quoted;
+use rustix::process::Pid;
 use serde::{Deserialize, Serialize};
 
 use super::home::EnrolmentDirectory;
@@ -75,10 +76,64 @@ pub(crate) fn explain_bind_error(config: &Config, error: &BindError) -> String {
 /// Whether a program holds a write lock on the file. Reads /proc/locks, since trying the lock could make that program
 /// fail.
 fn is_write_locked(path: &Path) -> bool {
-    let Ok(file) = path.metadata() else { return false };
-    let major = rustix::fs::major(file.dev());
-    let minor = rustix::fs::minor(file.dev());
-    let id = format!(" {major:02x}:{minor:02x}:{} ", file.ino());
+    let Ok((file, path)) = path.metadata().and_then(|file| Ok((file, path.canonicalize()?))) else {
+        return false;
+    };
+    let own_device = (rustix::fs::major(file.dev()), rustix::fs::minor(file.dev()));
+    // A lock names the file system's device, which on Btrfs is not that of the file.
+    let mounts = procfs::mounts().into_iter().filter(|mount| path.starts_with(&mount.mount_point));
+    let device =
+        mounts.max_by_key(|mount| mount.mount_point.components().count()).map(|it| it.device);
+    // Files in other subvolumes of that device may have the same inode. The holder's open files tell, if they show.
+    let may_have_file_open = |pid: Option<Pid>| {
+        let mut open = pid
+            .into_iter()
+            .flat_map(procfs::open_file_links)
+            .flat_map(|it| it.metadata())
+            .peekable();
+        open.peek().is_none() || open.any(|it| (it.dev(), it.ino()) == (file.dev(), file.ino()))
+    };
     let locks = procfs::file_locks().unwrap_or_default();
-    locks.lines().any(|lock| lock.contains(" WRITE ") && lock.contains(&id))
+    locks.lines().filter_map(WriteLock::parse).any(|lock| {
+        let is_on_device = lock.device == own_device
+            || (Some(lock.device) == device && may_have_file_open(lock.holder));
+        lock.inode == file.ino() && is_on_device
+    })
+}
+
+#[derive(Debug, PartialEq)]
+struct WriteLock {
+    /// None for a process of another pid namespace, and for a lock of an open file description.
+    holder: Option<Pid>,
+    device: (u32, u32),
+    inode: u64,
+}
+
+impl WriteLock {
+    /// Parses a line of proc_locks(5).
+    fn parse(line: &str) -> Option<WriteLock> {
+        let mut words = line.split_once(" WRITE ")?.1.split_whitespace();
+        let holder = words.next()?.parse().ok().filter(|pid| *pid > 0).and_then(Pid::from_raw);
+        let mut numbers = words.next()?.split(':');
+        let mut hexadecimal = || u32::from_str_radix(numbers.next()?, 16).ok();
+        let device = (hexadecimal()?, hexadecimal()?);
+        Some(WriteLock { holder, device, inode: numbers.next()?.parse().ok()? })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_write_lock_on_that_file_counts() {
+        let [locked, read] = [(); 2].map(|()| tempfile::NamedTempFile::new().unwrap());
+        locked.as_file().lock().unwrap();
+        read.as_file().lock_shared().unwrap();
+        assert_eq!([&locked, &read].map(|file| is_write_locked(file.path())), [true, false]);
+        assert_eq!(
+            WriteLock::parse("3: OFDLCK ADVISORY  WRITE -1 00:2a:257 0 EOF"),
+            Some(WriteLock { holder: None, device: (0, 42), inode: 257 })
+        );
+    }
 }

@@ -7,11 +7,11 @@ use super::hosts::{APP, Hosts, Terminal};
 use super::right_database::{after, get, set, start};
 use crate::operation::guides::block;
 
-const PRODUCTION: &str = "env -C site packmaster serve --file shop.durus";
+pub(super) const PRODUCTION: &str = "env -C site packmaster serve --file shop.durus";
 const STAGING: &str = "env -C staging packmaster serve --file shop.durus --port 2980";
 
 /// A site that has been packed once, with an archive whose value is `order`.
-fn production(hosts: &mut Hosts) -> Terminal {
+pub(super) fn production(hosts: &mut Hosts) -> Terminal {
     hosts.type_in(0, &format!("mkdir site archive; {}", set("site/shop.durus", "'stock'")));
     let node = start(hosts, 0, PRODUCTION);
     for setting in ["pack.hours 1-2", "archive.every 1s", "archive.url \"$PWD/archive\""] {
@@ -28,7 +28,7 @@ fn archived(hosts: &Hosts) -> Result<String, String> {
     hosts.attempt(0, &format!("{restore}; {}", get("back.durus")))
 }
 
-fn commit_and_archive(hosts: &Hosts, port: &str, value: &str) {
+pub(super) fn commit_and_archive(hosts: &Hosts, port: &str, value: &str) {
     hosts.type_in(0, &set(port, &format!("'{value}'")));
     wait::until_ok(value, || {
         archived(hosts).and_then(|found| if found == value { Ok(()) } else { Err(found) })
@@ -36,7 +36,7 @@ fn commit_and_archive(hosts: &Hosts, port: &str, value: &str) {
 }
 
 /// Returns the text of the problem, and its advice.
-fn wait_for_problem(hosts: &Hosts, place: &str, says: &str) -> (String, String) {
+pub(super) fn wait_for_problem(hosts: &Hosts, place: &str, says: &str) -> (String, String) {
     wait::until_ok(says, || {
         let json = hosts.attempt(0, &format!("cd {place}; packmaster status --json"))?;
         let mut problems = serde_json::from_str::<Status>(&json).unwrap().problems.into_iter();
@@ -47,7 +47,7 @@ fn wait_for_problem(hosts: &Hosts, place: &str, says: &str) -> (String, String) 
     })
 }
 
-fn wait_for_check(hosts: &Hosts, place: &str) {
+pub(super) fn wait_for_check(hosts: &Hosts, place: &str) {
     wait::until_ok("a good check", || {
         hosts.attempt(0, &format!("cd {place}; packmaster status --check"))
     });
@@ -193,7 +193,6 @@ fn a_move_needs_no_answer_even_if_a_copy_gets_the_former_path() {
     start(&mut hosts, 0, STAGING)
         .wait_for_text("renamed/shop.packmaster', so it writes no archive");
     hosts.type_in(0, "rm -r renamed");
-    hosts.refuses(0, "cd staging; packmaster ctl copy replace-original", "cannot be compared");
     let _moved = start(&mut hosts, 0, STAGING);
     hosts.copy_while_running(0, "staging", "site");
     let _copy = start(&mut hosts, 0, PRODUCTION);

@@ -35,6 +35,8 @@ pub(crate) struct Entry {
     pub standing: Standing,
     /// For a marker file that was copied without its database: the original's data directory.
     pub marked_original: Option<PathBuf>,
+    /// For an original that could not be marked: the copy that has replaced it.
+    pub replacement: Option<EnrolmentDirectory>,
     /// The socket by which the process was found.
     pub listener: Option<Listener>,
     /// Where a running node listens for `ctl`.
@@ -136,6 +138,7 @@ pub(crate) fn inventory(named: &[PathBuf]) -> Vec<Entry> {
     let far = if is_service_by_hand { Distance::Host } else { Distance::Unused };
     PACKAGED.iter().for_each(|path| add_if_ours(&mut all, path.as_ref(), far));
     note_copies(&mut all, &in_use);
+    end_unmarked_originals(&mut all);
     for entry in &mut all {
         if here
             .as_ref()
@@ -210,6 +213,27 @@ fn note_copies(all: &mut Vec<Entry>, in_use: &[EnrolmentDirectory]) {
         for original in copy::originals_of(&home, in_use) {
             all[index].standing = Standing::Copy;
             entry_of(all, original, Distance::Host);
+        }
+    }
+}
+
+/// An original on a read-only or full disk has no marker, but its copy has recorded the replacement.
+fn end_unmarked_originals(all: &mut [Entry]) {
+    let homes =
+        Vec::from_iter(all.iter().filter(|it| it.is_current()).filter_map(|it| it.home.clone()));
+    for entry in all.iter_mut().filter(|it| it.state == State::Complete && it.socket.is_none()) {
+        let Some(own) = entry.home.as_ref().filter(|_| entry.standing == Standing::Settled) else {
+            continue;
+        };
+        let has_replaced = |other: &&EnrolmentDirectory| {
+            copy::answer_of(other) == Some(copy::Answer::ReplacesOriginal)
+                && other.is_copy_of(own)
+                && copy::has_left(other, own)
+                && !copy::has_left(own, other)
+        };
+        entry.replacement = homes.iter().find(has_replaced).cloned();
+        if entry.replacement.is_some() {
+            entry.state = State::Ended;
         }
     }
 }

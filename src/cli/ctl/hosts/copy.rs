@@ -1,23 +1,19 @@
 //! `ctl copy`: says what a copy of a data directory is, or takes the archive back from one.
 
-mod commits;
+mod replace;
 
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use packmaster_core::admin::model::Status;
 use packmaster_core::admin::problems::DIRECTORY_COPIED_CODE;
 use packmaster_core::control::ARCHIVE_URL;
 use packmaster_core::next_step::quoted;
 use packmaster_proto::admin::{TakeBackArchive, admin_request};
 use packmaster_server::enrolment::copy::{self, Answer};
 use packmaster_server::enrolment::home::EnrolmentDirectory;
-use packmaster_server::node::admin::archiver::TAKEOVER_MARKER_FILE;
-use packmaster_server::root::give_to_owner;
 
 use crate::client::host::{self, Purpose};
-use crate::client::units::SystemdUnit;
 use crate::client::{Client, Failure, refused};
 use crate::ctl::{CtlOutput, POLL_INTERVAL};
 use crate::tools::{command_line_with_flag, error_text};
@@ -29,8 +25,9 @@ const WHOLE_FILE_TIMEOUT: Duration = Duration::from_secs(60);
 pub enum Verb {
     /// Make the copy a database of its own, such as a staging site
     #[command(after_help = "\
-The copy gets a new cluster id and a new CA, and has no archive. It keeps its data and its other settings, but not the \
-files from before its last pack. A running node restarts, so its clients must connect again.
+The copy gets a new cluster id and a new CA. So it drops the archive, and no proxy can use it. It keeps \
+its data and its other settings, but not the files from before its last pack. A running node restarts, so its \
+clients must connect again.
 Example: packmaster ctl copy new-database --data staging/site.packmaster")]
     NewDatabase {
         /// Do it although this host has no original, as for a copy from another host
@@ -39,9 +36,14 @@ Example: packmaster ctl copy new-database --data staging/site.packmaster")]
     },
     /// Let the copy take the place of its original, which then no longer starts
     #[command(after_help = "\
-This is refused while the original runs, or has commits that the copy lacks. The original's files stay.
+This is refused while the original runs, or unless the copy is known to have all its commits. An original that is gone \
+is not compared. The original's files stay, and its service moves to the copy.
 Example: packmaster ctl copy replace-original --data /mnt/new/site.packmaster")]
-    ReplaceOriginal,
+    ReplaceOriginal {
+        /// Do it although the original has, or may have, commits that the copy lacks
+        #[arg(long)]
+        accept_loss: bool,
+    },
     /// Continue the archive after a copy on another host has written to it
     #[command(after_help = "\
 This database begins a new timeline, with a full upload. What the copy has written stays in the former timeline.
@@ -74,7 +76,9 @@ pub(in crate::ctl) fn run(
         Verb::NewDatabase { from_another_host } => {
             home().and_then(|home| make_new_database(&home, *from_another_host, deadline))
         }
-        Verb::ReplaceOriginal => home().and_then(|home| replace_original(&home, deadline)),
+        Verb::ReplaceOriginal { accept_loss } => {
+            home().and_then(|home| replace::run(&home, *accept_loss, deadline))
+        }
         Verb::TakeBackArchive => take_back_archive(client, deadline),
     };
     let failure =
@@ -124,10 +128,9 @@ fn make_new_database(
         copy::record_place(home, &originals)?;
     }
     let lock = copy::lock(home);
+    let mut text =
+        format!("{path} is now a database of its own, with a new CA. {}", what_is_dropped(home));
     copy::order_new_database(home)?;
-    let mut text = format!(
-        "{path} is now a database of its own, with a new CA. It has no archive and no proxies."
-    );
     match lock {
         Ok(lock) => {
             if let Some(port) = copy::leave_addresses_of(&originals, home, &lock)? {
@@ -147,83 +150,16 @@ fn make_new_database(
     Ok(text)
 }
 
-fn replace_original(home: &EnrolmentDirectory, deadline: Instant) -> Result<String> {
-    let path = shown(home);
-    let originals = host::originals_of(home);
-    if copy::answer_of(home) == Some(Answer::ReplacesOriginal) {
-        return Ok(format!("{path} has replaced its original already."));
-    }
-    ensure!(!copy::is_new_database_ordered(home), "{path} is becoming a new database");
-    ensure!(
-        !originals.is_empty() || copy::awaits_answer(home),
-        "{path} is not a copy of a directory of this host, so there is nothing to replace. Name the copy with --data"
-    );
-    if let Some(missing) = copy::missing_originals(home).first()
-        && !originals.iter().any(|original| original.path().exists())
-    {
-        bail!(
-            "the original in {} is not there, so its commits cannot be compared. If it has moved or is not mounted, \
-             put it back. If it was deleted, remove {}, and start the node in {path} again",
-            shown(missing),
-            quoted(&copy::record_path(home).to_string_lossy())
-        );
-    }
-    let mut locks = Vec::new();
-    for original in &originals {
-        original.check_access()?;
-        let from = shown(original);
-        locks.push(
-            copy::lock(original)
-                .with_context(|| format!("the original in {from} must be stopped first"))?,
-        );
-        ensure!(
-            commits::has_all_of(home, original)
-                .with_context(|| format!("cannot compare {path} with {from}"))?,
-            "the original in {from} has commits that the files in {path} do not show, so nothing is replaced. Make a \
-             new copy while the original is stopped"
-        );
-    }
-    copy::record_place(home, &originals)?;
-    let mut text = format!("{path} has replaced its original.");
-    for original in &originals {
-        allow_new_timeline(home)?;
-        original.mark_replaced_by(home)?;
-        text += &format!("\n{} no longer starts, and can be deleted.", shown(original));
-        if let Some(unit) = SystemdUnit::find_for_directory(original) {
-            text += &format!(" First remove its service: {}", unit.removal_command());
+fn what_is_dropped(home: &EnrolmentDirectory) -> String {
+    let state = copy::stored_state(home);
+    let archive = match state.as_ref().and_then(|state| state.setting(ARCHIVE_URL)) {
+        Some(url) => {
+            format!("It no longer writes to the archive {}, and has no other one.", quoted(url))
         }
-        text += &advise_peer_address(home, original).unwrap_or_default();
-    }
-    copy::record_answer(home, Answer::ReplacesOriginal)?;
-    let is_copy = |status: Status| {
-        status.problems.iter().any(|problem| problem.code == DIRECTORY_COPIED_CODE)
+        None => "It has no archive.".to_owned(),
     };
-    wait_until(deadline, "the node has not noticed", || {
-        !host::running_in(home).is_some_and(|node| is_copy(node.status))
-    })?;
-    Ok(text)
-}
-
-/// A copy that has run beside its original has other ports than the proxies know.
-fn advise_peer_address(home: &EnrolmentDirectory, original: &EnrolmentDirectory) -> Option<String> {
-    let peer = |home: &EnrolmentDirectory| Some(home.read_node().ok()?.check().ok()?.listen.peer);
-    let known = peer(original).filter(|known| Some(known) != peer(home).as_ref())?;
-    let has_invited = !original.metadata().ok()?.is_private;
-    has_invited.then(|| {
-        format!("\nSo that its proxies find this node, start it with --peer {}", quoted(&known))
-    })
-}
-
-/// A restart or a pack of a single original has changed its archive, although there was no commit.
-fn allow_new_timeline(home: &EnrolmentDirectory) -> Result<()> {
-    let state = copy::stored_state(home).filter(|state| state.members().count() == 1);
-    let url =
-        state.iter().flat_map(|state| state.settings()).find(|(name, _)| *name == ARCHIVE_URL);
-    let Some((_, url)) = url else { return Ok(()) };
-    let marker = home.path().join(TAKEOVER_MARKER_FILE);
-    std::fs::write(&marker, url).with_context(|| format!("cannot write {}", marker.display()))?;
-    give_to_owner(&marker);
-    Ok(())
+    archive
+        + " The proxies of the original cannot use it: `packmaster invite --proxy` adds a new one."
 }
 
 fn take_back_archive(client: &Client, deadline: Instant) -> Result<String> {

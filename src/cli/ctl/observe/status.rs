@@ -50,14 +50,15 @@ pub(in crate::ctl) fn report_local_services(
     shows_proxies: bool,
     named: &[PathBuf],
 ) -> Result<CtlOutput, Failure> {
-    let meant = match host::choose(&host::inventory(named), Purpose::Cluster) {
+    let all = host::inventory(named);
+    let meant = match host::choose(&all, Purpose::Cluster) {
         Choice::Nothing(meant) | Choice::DefaultPorts(meant) => meant,
         Choice::Found(nodes) | Choice::Several(nodes) => {
             return Err(Failure::Unreachable(why + &host::list(&nodes, |_| None)));
         }
     };
-    let stopped = meant.iter().filter(|entry| entry.pid.is_none());
-    let stopped = Vec::from_iter(stopped.map(host::describe));
+    let stopped = Vec::from_iter(meant.iter().filter(|entry| entry.pid.is_none()).cloned());
+    let stopped = host::describe_stopped(&stopped, &all);
     let mut proxies = local_proxies();
     let pids = Vec::from_iter(meant.iter().filter_map(|entry| Some(entry.pid?.as_raw_pid())));
     proxies.retain(|proxy| pids.contains(&proxy.pid.cast_signed()));

@@ -142,8 +142,7 @@ fn print_cleanup_commands(home: &EnrolmentDirectory, leftovers: Leftovers) {
     let mut leftovers = leftovers.into_cleanup_commands();
     if let Some(unit) = SystemdUnit::find_for_directory(home) {
         let command = unit.removal_command();
-        leftovers
-            .insert(0, format!("{command}  # on this host: the service, which no longer starts"));
+        leftovers.insert(0, format!("{command}; on this host, where it no longer starts"));
     }
     if !leftovers.is_empty() {
         outln!(

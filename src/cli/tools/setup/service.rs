@@ -1,10 +1,12 @@
 //! `packmaster service`, and `--service` of `serve` and `join`: installs, starts and removes a systemd unit.
 //!
 //! `host` checks systemd, `place` chooses the unit and `user` its user, `text` writes it, `environment` keeps its
-//! variables, `start_record` says whether it needs a restart, and `wait` follows its start.
+//! variables, `start_record` says whether it needs a restart, and `wait` follows its start. `moving` lets a unit follow
+//! its directory.
 
 mod environment;
 mod host;
+mod moving;
 mod place;
 mod start_record;
 mod text;
@@ -18,11 +20,13 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use packmaster_server::enrolment::copy;
 use packmaster_server::enrolment::creation_mark;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
+use packmaster_server::security::Role;
 use packmaster_server::system::user_name;
-use packmaster_server::{errln, outln, sudo};
+use packmaster_server::{errln, outln, proxy, sudo};
 use rustix::process::{Pid, geteuid};
 
 pub(super) use self::host::check_systemd_is_usable;
+pub(crate) use self::moving::move_left_unit;
 pub(super) use self::place::{packaged_directory, refuse_temporary_place, unmounted_directory};
 pub use self::start_record::record_own_start;
 use self::text::SystemdUnitSpec;
@@ -82,7 +86,15 @@ fn install_service(args: &Args) -> Result<()> {
     }
     refuse_mixed_or_copied_dir(&home)?;
     super::settle(&home)?;
-    let installed = SystemdUnit::find_for_directory(&home);
+    if home.role() == Some(Role::Proxy) && copy::former_place(&home).is_some() {
+        proxy::set_up(&home, None, &[], None)?;
+    }
+    if let Some((left, own)) =
+        SystemdUnit::left_by(&home).zip(SystemdUnit::find_for_directory(&home))
+    {
+        outln!("{}", moving::merge_units(&left, &own)?);
+    }
+    let installed = moving::own_or_left_unit(&home);
     let is_first = installed.is_none();
     let was_running =
         installed.is_some_and(|unit| unit.state().is_ok_and(|state| state.is_running));
@@ -124,7 +136,8 @@ fn check_common_user_allowed(home: &EnrolmentDirectory) -> Result<()> {
     {
         bail!(
             "{} is a service in the systemd instance of {user}, which cannot change to another user. Run this as \
-             {user}:\n  {} service --remove {directory} && sudo {1} service --common-user {directory}",
+             {user}. It deletes the environment file, so save the variables in that first:\n\
+             \x20 {} service --remove {directory} && sudo {1} service --common-user {directory}",
             home.title(),
             sudo::program_path_for_sudo(),
             directory = quoted_path(home.path())
@@ -187,7 +200,7 @@ fn handle_failed_start(unit: &SystemdUnit, is_first: bool, error: &anyhow::Error
 
 /// Installs and starts the service for `--service`, and waits until it is ready.
 pub(super) fn install_start_and_wait(home: &EnrolmentDirectory) -> Result<()> {
-    let is_first = SystemdUnit::find_for_directory(home).is_none();
+    let is_first = moving::own_or_left_unit(home).is_none();
     let plan = write_and_enable_unit(home, is_first)?;
     user::warn_if_backup_cannot_reach(&plan);
     let unit = &plan.unit;
@@ -231,16 +244,18 @@ pub(super) fn refuse_mixed_or_copied_dir(home: &EnrolmentDirectory) -> Result<()
         "{} has other files, and a service needs a directory of its own: name a new one with --data",
         home.path().display()
     );
-    let is_copy =
-        |unit: &SystemdUnit| !unit.node_dir.is_same(home) && unit.node_dir.is_copy_of(home);
+    let left = SystemdUnit::left_by(home).map(|unit| unit.file);
+    let is_copy = |unit: &SystemdUnit| {
+        !unit.node_dir.is_same(home)
+            && unit.node_dir.is_copy_of(home)
+            && left.as_ref() != Some(&unit.file)
+    };
     if let Some(original) = units::installed().into_iter().find(is_copy) {
         bail!(
-            "{} is already a service, in {}. Two copies must not both be services.\n{}\nFor a replacement, first \
-             run: {}",
+            "{} is already a service, in {}. Two copies must not both be services.\n{}",
             home.title(),
             original.node_dir.path().display(),
-            copy::answer_commands(home),
-            original.removal_command()
+            copy::answer_commands(home)
         );
     }
     Ok(())
@@ -267,6 +282,14 @@ fn write_and_enable_unit(home: &EnrolmentDirectory, chooses_user: bool) -> Resul
     refuse_mixed_or_copied_dir(home)?;
     let unit = place::existing_or_new_unit(home)?;
     check_user_may_change_unit(&unit)?;
+    moving::warn_if_original_has_unit(home);
+    environment::save_aws_variables(&environment::environment_file_path(&unit))?;
+    // A copy that root has made must not turn a service that moves into one of root.
+    install_unit(unit, chooses_user || SystemdUnit::left_by(home).is_some())
+}
+
+fn install_unit(unit: SystemdUnit, chooses_user: bool) -> Result<SystemdUnitSpec> {
+    let home = &unit.node_dir.clone();
     if unit.is_packaged() || place::is_packaged_program(home.identity()?.role) {
         user::create_packaged_users()?;
         place::warn_if_installed_twice();
@@ -276,7 +299,6 @@ fn write_and_enable_unit(home: &EnrolmentDirectory, chooses_user: bool) -> Resul
         user = user::choose_non_root_user(&SystemdUnitSpec::new(unit.clone(), user)?)?;
     }
     write_creation_marker(home);
-    environment::save_aws_variables(&environment::environment_file_path(&unit))?;
     let plan = SystemdUnitSpec::new(unit, user)?;
     user::give_root_files_to_user(&home.path().canonicalize()?, user)
         .with_context(|| format!("cannot change the owner of {}", home.path().display()))?;
@@ -349,7 +371,12 @@ fn uninstall_service(given: Option<&Path>) -> Result<()> {
         unit.removal_command()
     );
     remove_unit(&unit)?;
-    outln!("{} is stopped and removed.", unit.name);
+    let variables = environment::environment_file_path(&unit);
+    outln!(
+        "{} is stopped and removed. So is its environment file, {}.",
+        unit.name,
+        variables.display()
+    );
     if home.configuration().exists() {
         let sudo = if unit.user.is_none() { "sudo " } else { "" };
         outln!(

@@ -1,28 +1,59 @@
-//! A copy of a data directory that serves as a second database, such as a staging site.
+//! A copy of a data directory that runs before an administrator has said what it is.
+
+use packmaster_proto::control::{EnrolmentReport, NodeReport};
 
 use super::{Facts, Finding};
 use crate::next_step::{ctl, quoted};
 
 /// The code of the problem that a node runs in a copy of another directory of its host.
 pub const DIRECTORY_COPIED_CODE: &str = "directory_copied";
+/// The code of the problem that a node runs in a copy whose original is gone.
+pub const ORIGINAL_MISSING_CODE: &str = "original_missing";
 
 pub(super) fn find_copied_directories(facts: &Facts<'_>) -> Vec<Finding> {
-    let mut findings = Vec::new();
-    for (member, beat) in facts.view.fresh_beats() {
-        let report = beat.report();
-        let original = report.enrolment.as_ref().map_or("", |enrolment| &enrolment.copy_of);
-        if original.is_empty() {
-            continue;
-        }
-        let own = quoted(report.process.as_ref().map_or("DIR", |process| &process.data_dir));
+    find_for_each_node(facts, |own, enrolment| {
+        let original = Some(&enrolment.copy_of).filter(|path| !path.is_empty())?;
         let text = format!(
             "{own} is a copy of {}, so it writes no archive and serves no proxies.",
             quoted(original)
         );
-        let why = "if it is a database of its own, such as a staging site. If it takes the place of the original, \
-            use `copy replace-original` instead";
-        let advice = ctl(format!("copy new-database --data {own}"), why);
-        findings.push(Finding::new(text, advice).about(&member.name).advise_first());
-    }
-    findings
+        let advice = if enrolment.has_originals_address {
+            let why = "it runs at the address of the stopped original, and gets its archive and its proxies. Not for a \
+                staging site: stop that, and use `copy new-database`";
+            ctl(format!("copy replace-original --data {own}"), why)
+        } else {
+            let why = "if it is a database of its own, such as a staging site; this drops the archive and the proxies \
+                from it. If it takes the place of the original, use `copy replace-original` instead";
+            ctl(format!("copy new-database --data {own}"), why)
+        };
+        Some(Finding::new(text, advice).advise_first())
+    })
+}
+
+/// The node works like its original, so this is no warning.
+pub(super) fn find_missing_originals(facts: &Facts<'_>) -> Vec<Finding> {
+    find_for_each_node(facts, |own, enrolment| {
+        let original = quoted(Some(&enrolment.missing_original).filter(|path| !path.is_empty())?);
+        let text = format!(
+            "{own} is a copy of {original}, which is gone. If that comes back, this node stops its archive and its \
+             proxies."
+        );
+        let why = format!(
+            "completes the move from {original}, unless that is only on a disk that is not mounted"
+        );
+        Some(Finding::new(text, ctl(format!("copy replace-original --data {own}"), why)).suggest())
+    })
+}
+
+/// `find` gets the node's directory, quoted for a shell.
+fn find_for_each_node(
+    facts: &Facts<'_>,
+    find: impl Fn(&str, &EnrolmentReport) -> Option<Finding>,
+) -> Vec<Finding> {
+    let of_node = |report: &NodeReport| {
+        let own = quoted(report.process.as_ref().map_or("DIR", |process| &process.data_dir));
+        find(&own, report.enrolment.as_ref()?)
+    };
+    let beats = facts.view.fresh_beats();
+    beats.filter_map(|(member, beat)| Some(of_node(beat.report())?.about(&member.name))).collect()
 }

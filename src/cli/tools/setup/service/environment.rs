@@ -29,6 +29,18 @@ pub(super) fn save_aws_variables(file: &Path) -> Result<()> {
     write_file_atomically(file, &merge_aws_variables(&present, variables), 0o600)
 }
 
+/// Adds the variables of the file `from` that the file `to` does not set.
+pub(super) fn add_missing_variables(from: &Path, to: &Path) -> Result<()> {
+    let read = |file: &Path| match std::fs::read_to_string(file) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(String::new()),
+        text => text.with_context(|| format!("cannot read {}", file.display())),
+    };
+    // systemd.exec(5): of two assignments, the later one counts.
+    let text =
+        format!("{}\n{}", read(from)?.trim_end(), read(to)?.replace(FILE_HEADER_COMMENT, ""));
+    write_file_atomically(to, &text, 0o600)
+}
+
 fn merge_aws_variables(present: &str, variables: impl Iterator<Item = (String, String)>) -> String {
     let mut lines = Vec::from_iter(present.lines().map(str::to_owned));
     let variables = Vec::from_iter(

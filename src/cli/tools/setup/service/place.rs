@@ -129,9 +129,9 @@ pub(super) fn default_unit_name(home: &EnrolmentDirectory) -> Result<String> {
     Ok(own_unit_name(&identity.cluster, &identity.name))
 }
 
-/// The unit that this directory has, or else a new one.
+/// The unit that this directory has, or had in its former place, or else a new one.
 pub(super) fn existing_or_new_unit(home: &EnrolmentDirectory) -> Result<SystemdUnit> {
-    if let Some(unit) = SystemdUnit::find_for_directory(home) {
+    if let Some(unit) = super::moving::own_or_left_unit(home) {
         return Ok(unit);
     }
     let usual = default_unit_name(home)?;

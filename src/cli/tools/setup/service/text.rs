@@ -17,7 +17,7 @@ use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::enrolment::{ENVIRONMENT_FILE, SERVICE_MOUNTS};
 use packmaster_server::security::Role;
-use packmaster_server::system::user_name;
+use packmaster_server::system::{follow_links, user_name};
 
 use super::environment;
 use super::place::{default_unit_name, packaged_service_name};
@@ -169,6 +169,10 @@ impl SystemdUnitSpec {
              [Unit]\nDescription=packmaster {role} {}\nRequiresMountsFor=\"{directory}\"\n",
             unit.node_dir.title()
         );
+        let behind_links = follow_links(unit.node_dir.path());
+        if behind_links != unit.node_dir.path() {
+            writeln!(text, "RequiresMountsFor=\"{}\"", escape_path_for_unit(&behind_links)?)?;
+        }
         text += if unit.is_packaged() {
             "AssertPathExists=\n"
         } else {
@@ -212,6 +216,12 @@ impl SystemdUnitSpec {
         Ok(text)
     }
 
+    /// Whether the data is in the `StateDirectory` of the packaged unit. systemd fails if that is a link.
+    fn has_state_directory(&self) -> bool {
+        let usual = Path::new("/var/lib").join(packaged_service_name(self.role));
+        self.unit.node_dir.path() == usual && !usual.is_symlink()
+    }
+
     fn render_sandbox_settings(&self) -> Result<String> {
         let ServiceUser { uid, gid } = self.user;
         let is_packaged_user =
@@ -223,6 +233,8 @@ impl SystemdUnitSpec {
                 text,
                 "User={uid}\nGroup={gid}\nRemoveIPC=no\nStateDirectory=\nLogsDirectory=\n"
             )?;
+        } else if !self.has_state_directory() {
+            text += "StateDirectory=\n";
         }
         // A path may be a link into one of these directories.
         let paths =

@@ -87,6 +87,10 @@ const BESIDE_THE_VERDICT: &[(&str, Damage)] = &[
         archive(view).error = "not written".into();
         report(view, 1).enrolment.as_mut().unwrap().copy_of = "/srv/site/shop.packmaster".into();
     }),
+    ("original_missing", |view| {
+        enrol(view, &[1, 2, 3]);
+        report(view, 1).enrolment.as_mut().unwrap().missing_original = "/srv/old".into();
+    }),
     ("archive_damaged", |view| archive(view).fault = "a piece is missing".into()),
     ("archive_behind", |view| archive(view).current_wall_us -= HOUR_US),
     ("archive_behind", |view| {

@@ -29,8 +29,8 @@ impl CopyGuard {
         }
         ensure!(
             !self.has_started_as_copy,
-            "this node has started in a copy, and the original has vanished since. If that was deleted, a restart of \
-             this node continues its archive. For a staging site, run `packmaster ctl copy new-database`"
+            "this node has started in a copy, and the original has vanished since. If that was deleted, run \
+             `packmaster ctl copy replace-original`. For a staging site, run `packmaster ctl copy new-database`"
         );
         Ok(())
     }

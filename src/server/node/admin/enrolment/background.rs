@@ -20,6 +20,7 @@ use super::{
     recovery, sharing,
 };
 use crate::config::{OneOrMore, host_and_port};
+use crate::enrolment::home::EnrolmentDirectory;
 use crate::enrolment::ledger::EnrolmentLedger;
 use crate::enrolment::renewal::{self, CERT_REFRESH_INTERVAL, FailureChangeLogger};
 use crate::enrolment::{EnrolmentError, Result, copy};
@@ -165,6 +166,10 @@ fn build_enrolment_report(this: &EnrolmentService) -> Result<EnrolmentReport> {
     clocks.retain(|reading| reading.ahead_s != 0 || !certificate.is_valid_now());
     let refused_caller =
         lock(&this.refused_handshakes).persistently_failing_ip(Instant::now().into_std());
+    let original = this.original();
+    let path_of = |home: Option<EnrolmentDirectory>| {
+        home.map_or_else(String::new, |home| home.path().display().to_string())
+    };
     Ok(EnrolmentReport {
         refused_caller: refused_caller.map(|caller| caller.to_string()).unwrap_or_default(),
         authority: HEXLOWER.encode(&bundle.newest().fingerprint),
@@ -175,9 +180,11 @@ fn build_enrolment_report(this: &EnrolmentService) -> Result<EnrolmentReport> {
         clocks,
         is_certified: certificate.is_issued_by(bundle.newest()),
         trusts_older: bundle.has_older_roots(),
-        copy_of: this
-            .original()
-            .map_or_else(String::new, |original| original.path().display().to_string()),
+        has_originals_address: original
+            .as_ref()
+            .is_some_and(|it| copy::have_same_address(it, &this.directory)),
+        copy_of: path_of(original),
+        missing_original: path_of(copy::missing_original_of_running(&this.directory)),
         original_used: used.map_or_else(String::new, |used| used.path.display().to_string()),
     })
 }

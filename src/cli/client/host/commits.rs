@@ -1,0 +1,206 @@
+//! Compares the commits of a directory with those of its copy.
+//!
+//! Starts and packs make the files differ although nobody has committed. So the original's newest commit is looked for
+//! in the copy. Its epoch, seq, time and id identify it, in every generation.
+//!
+//! `has_all_commits` reads and verifies whole files. A status must not wait for that, so `FileEnds` reads only the end
+//! of the original, and the same place of the copy.
+
+use std::sync::Arc;
+
+use anyhow::{Context, Result, ensure};
+use packmaster_core::replica::seal_of;
+use packmaster_core::shelf::{
+    CHAIN_RECORD_LEN, SEAL_RECORD_LEN, Scan, ScanItem, TransactionKind, TxMeta, parse_chain_record,
+};
+use packmaster_core::storage::task::{CURRENT, RECOVERING, generation_of};
+use packmaster_core::storage::{Disk, DiskFile};
+use packmaster_core::types::{Chain, Seq};
+use packmaster_server::disk::posix::PosixDisk;
+use packmaster_server::enrolment::home::EnrolmentDirectory;
+
+/// `FileEnds` gives up after this many starts and packs without a commit.
+const TRANSACTIONS_AT_END_MAX: usize = 1000;
+
+/// Whether a copy has all commits of its original.
+pub(crate) enum Evidence {
+    Yes,
+    No,
+    /// With the reason, and what helps.
+    Unknown(String),
+}
+
+#[derive(Clone)]
+struct DataFile {
+    file: Arc<dyn DiskFile>,
+    generation: u64,
+    cut: Seq,
+    chain_at_cut: Option<Chain>,
+}
+
+/// What one generation's file shows of the history.
+struct FileHistory {
+    /// The last transaction that has changed objects, or the seal of a restore.
+    last_change: Option<TxMeta>,
+    /// The chains from that change on, or from the cut of the pack. All of them stand for the same data.
+    unchanged: Vec<Chain>,
+}
+
+pub(crate) fn has_all_commits(
+    copy: &EnrolmentDirectory,
+    original: &EnrolmentDirectory,
+) -> Evidence {
+    let compare = || {
+        let newest = newest_history(original).context(
+            "the original is damaged or unreadable. Its later commits may be intact: see \"Damaged files\" in \
+             guides/trouble.md, and repair it from the copy",
+        )?;
+        find(copy, &newest).context("the copy is damaged or unreadable. Make it again")
+    };
+    compare().unwrap_or_else(|error| Evidence::Unknown(format!("{error} ({})", error.root_cause())))
+}
+
+/// A node that finds damage at its start moves the rest of its file away, which then ends without a sign of that.
+fn uncut_files(home: &EnrolmentDirectory) -> Result<Vec<DataFile>> {
+    ensure!(!home.path().join(RECOVERING).exists(), "its node has found damage at its start");
+    files_newest_first(home)
+}
+
+fn newest_history(original: &EnrolmentDirectory) -> Result<FileHistory> {
+    let mut newest = FileHistory { last_change: None, unchanged: Vec::new() };
+    for file in uncut_files(original)? {
+        let older = read_history(file)?;
+        newest.unchanged.extend(older.unchanged);
+        newest.last_change = older.last_change;
+        if newest.last_change.is_some() {
+            break;
+        }
+    }
+    Ok(newest)
+}
+
+fn find(copy: &EnrolmentDirectory, newest: &FileHistory) -> Result<Evidence> {
+    for DataFile { file, cut, chain_at_cut, .. } in uncut_files(copy)? {
+        let mut is_found = chain_at_cut.is_some_and(|chain| newest.unchanged.contains(&chain));
+        visit_transactions(file, |meta, chain, _| {
+            is_found |= newest.last_change == Some(meta) || newest.unchanged.contains(&chain);
+        })?;
+        if is_found {
+            return Ok(Evidence::Yes);
+        }
+        if newest.last_change.is_some_and(|change| change.seq > cut) {
+            return Ok(Evidence::No);
+        }
+    }
+    let why = "packs have removed what would show that. If the original was in use last, copy it again while it is stopped";
+    Ok(Evidence::Unknown(why.to_owned()))
+}
+
+/// The current file and its predecessors, up to the first one that is missing.
+fn files_newest_first(home: &EnrolmentDirectory) -> Result<Vec<DataFile>> {
+    let disk = PosixDisk::read_only(home.path());
+    let open = |name: &str| -> Result<DataFile> {
+        let file = disk.open(name)?;
+        // The seal of an imported file may come after plain transactions.
+        let seal = seal_of(&file)?.map(|(seal, ..)| seal);
+        let chain_at_cut =
+            seal.map(|seal| seal.previous_chain).filter(|chain| *chain != Chain::ZERO);
+        let (generation, cut) = seal.map_or((1, Seq(0)), |seal| (seal.generation.0, seal.cut));
+        Ok(DataFile { file, generation, cut, chain_at_cut })
+    };
+    let names = disk.list()?;
+    let all = Vec::from_iter(
+        names.iter().filter(|name| generation_of(name).is_some()).flat_map(|name| open(name)),
+    );
+    let predecessor =
+        |later: &DataFile| all.iter().find(|file| file.generation + 1 == later.generation).cloned();
+    Ok(std::iter::successors(Some(open(CURRENT)?), predecessor).collect())
+}
+
+fn read_history(DataFile { file, chain_at_cut, .. }: DataFile) -> Result<FileHistory> {
+    let mut history = FileHistory { last_change: None, unchanged: Vec::from_iter(chain_at_cut) };
+    visit_transactions(file, |meta, chain, is_change| {
+        if is_change {
+            history.last_change = Some(meta);
+            history.unchanged.clear();
+        }
+        history.unchanged.push(chain);
+    })?;
+    Ok(history)
+}
+
+/// Calls `visit` with each transaction, its chain, and whether it has changed the data.
+fn visit_transactions(
+    file: Arc<dyn DiskFile>,
+    mut visit: impl FnMut(TxMeta, Chain, bool),
+) -> Result<()> {
+    let len = file.len()?;
+    let end = Scan::up_to(file, len).finish(&mut |item| match item {
+        ScanItem::Seal { meta, tip, .. } => visit(meta, tip.chain, meta.is_restore()),
+        ScanItem::Chained { meta, tip, records, .. } => visit(meta, tip.chain, !records.is_empty()),
+        ScanItem::Base { .. } | ScanItem::Plain { .. } => {}
+    })?;
+    // A torn end was never acknowledged.
+    ensure!(end.foreign.is_none(), "stock Durus has appended transactions to it");
+    Ok(())
+}
+
+/// The newest transactions of a directory, as far as a few short reads show them.
+pub(super) struct FileEnds {
+    files: Vec<DataFile>,
+    /// The offset and the chain after each transaction, back to the last one that has changed the data.
+    unchanged: Vec<(u64, Chain)>,
+    last_change_us: Option<u64>,
+}
+
+impl FileEnds {
+    /// Whatever cannot be read is unknown.
+    pub fn read(home: &EnrolmentDirectory) -> FileEnds {
+        let is_cut_back = home.path().join(RECOVERING).exists();
+        let files = files_newest_first(home).unwrap_or_default();
+        let mut ends = FileEnds { files, unchanged: Vec::new(), last_change_us: None };
+        if !is_cut_back {
+            ends.read_back_to_last_change();
+        }
+        ends
+    }
+
+    fn read_back_to_last_change(&mut self) {
+        for DataFile { file, .. } in &self.files {
+            let Ok(mut end) = file.len() else { return };
+            while self.unchanged.len() < TRANSACTIONS_AT_END_MAX {
+                let Some((meta, chain)) = chain_record_before(file, end) else { return };
+                self.unchanged.push((end, chain));
+                match meta.kind {
+                    TransactionKind::EpochStart => {
+                        end = end.saturating_sub(8 + CHAIN_RECORD_LEN as u64)
+                    }
+                    TransactionKind::Seal(_) if !meta.is_restore() => break,
+                    _ => return self.last_change_us = Some(meta.time_us),
+                }
+            }
+        }
+    }
+
+    pub fn last_change_us(&self) -> Option<u64> {
+        self.last_change_us
+    }
+
+    /// False also if that is unknown.
+    pub fn shows_all_of(&self, other: &FileEnds) -> bool {
+        let has = |file: &DataFile, (end, chain): &(u64, Chain)| {
+            file.chain_at_cut == Some(*chain)
+                || chain_record_before(&file.file, *end).is_some_and(|(_, own)| own == *chain)
+        };
+        self.files.iter().any(|file| other.unchanged.iter().any(|place| has(file, place)))
+    }
+}
+
+/// The chain record of the transaction that ends at `end`, if one does.
+fn chain_record_before(file: &Arc<dyn DiskFile>, end: u64) -> Option<(TxMeta, Chain)> {
+    [CHAIN_RECORD_LEN, SEAL_RECORD_LEN].into_iter().find_map(|len| {
+        let mut record = vec![0; len];
+        file.read_at(end.checked_sub(len as u64)?, &mut record).ok()?;
+        parse_chain_record(&record).ok()
+    })
+}

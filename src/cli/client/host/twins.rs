@@ -1,0 +1,91 @@
+//! Says how to start the stopped nodes that a command has found.
+//!
+//! Twins with the same addresses compete for the same clients, and the start of the wrong one hides commits. So the
+//! advice follows what their files show (`commits`). Twins with other addresses are separate sites.
+
+use packmaster_core::admin::render::shell::{printable, quoted};
+use packmaster_core::admin::status::maintenance::rfc3339_whole_seconds;
+use packmaster_server::enrolment::copy;
+use packmaster_server::enrolment::home::EnrolmentDirectory;
+
+use super::commits::FileEnds;
+use super::inventory::{Entry, Standing, State};
+use super::{describe, start_command};
+
+struct Twin<'a> {
+    entry: &'a Entry,
+    home: &'a EnrolmentDirectory,
+    ends: FileEnds,
+}
+
+/// Sentences about the entries that are `meant`, none of which runs. `all` is the whole inventory.
+pub(crate) fn describe_stopped(meant: &[Entry], all: &[Entry]) -> Vec<String> {
+    let is_left = |place: &EnrolmentDirectory| {
+        all.iter().flat_map(|it| &it.home).any(|it| copy::has_left(it, place))
+    };
+    let is_outdated =
+        |entry: &&Entry| entry.state != State::Complete && entry.home.as_ref().is_some_and(is_left);
+    let (outdated, mut entries): (Vec<&Entry>, Vec<&Entry>) = meant.iter().partition(is_outdated);
+    // A missing directory may be the present one, on a disk that is not mounted.
+    entries.sort_by_key(|entry| entry.state != State::Missing);
+    if entries.is_empty() {
+        entries = outdated;
+    }
+    let mut sentences = Vec::new();
+    for entry in entries {
+        let twins = stopped_twins_at_addresses_of(entry, all);
+        let sentence = if twins.len() > 1 { choose_among(twins) } else { describe(entry) };
+        if !sentences.contains(&sentence) {
+            sentences.push(sentence);
+        }
+    }
+    sentences
+}
+
+/// The entry itself is among them.
+fn stopped_twins_at_addresses_of<'a>(entry: &Entry, all: &'a [Entry]) -> Vec<Twin<'a>> {
+    let can_start =
+        |entry: &Entry| entry.is_node() && entry.state == State::Complete && entry.socket.is_none();
+    let Some(own) = entry.home.as_ref().filter(|_| can_start(entry)) else { return Vec::new() };
+    let twin = |entry: &'a Entry| {
+        let home = entry.home.as_ref().filter(|home| home.is_copy_of(own))?;
+        (can_start(entry) && copy::have_same_address(home, own)).then(|| Twin {
+            entry,
+            home,
+            ends: FileEnds::read(home),
+        })
+    };
+    all.iter().filter_map(twin).collect()
+}
+
+fn choose_among(mut twins: Vec<Twin<'_>>) -> String {
+    let title = printable(&twins[0].home.title());
+    let path = |twin: &Twin<'_>| printable(&quoted(&twin.home.path().to_string_lossy()));
+    twins.sort_by_key(|twin| std::cmp::Reverse(twin.ends.last_change_us()));
+    let has_all = |twin: &&Twin<'_>| {
+        twins.iter().all(|it| std::ptr::eq(it, *twin) || twin.ends.shows_all_of(&it.ends))
+    };
+    // Of those with the same commits, the one in use is preferred.
+    let use_of = |twin: &&Twin<'_>| {
+        let is_successor = twins.iter().any(|other| copy::has_left(twin.home, other.home));
+        (twin.entry.standing == Standing::Settled, is_successor, twin.entry.has_service)
+    };
+    let Some(best) = twins.iter().filter(has_all).max_by_key(use_of) else {
+        let line = |twin: &Twin<'_>| {
+            let time = twin.ends.last_change_us().map_or("unknown".into(), rfc3339_whole_seconds);
+            format!("\n  {}  # in {}; last change: {time}", start_command(twin.home), path(twin))
+        };
+        return format!(
+            "{title} does not run. It has several directories with the same address, and none is known to have all \
+             commits of the others. Start only the one that your applications have used last:{}",
+            String::from_iter(twins.iter().map(line))
+        );
+    };
+    let others = twins.iter().filter(|twin| !std::ptr::eq(*twin, best)).map(path);
+    format!(
+        "{title} does not run. To start it: {}\nIts directory {} has all commits of {}, which must not be started.",
+        start_command(best.home),
+        path(best),
+        Vec::from_iter(others).join(" and ")
+    )
+}
