@@ -9,7 +9,7 @@ import re
 import shutil
 import sys
 
-from common import BINARY, DEPLOY, Scene, attempt, need, run, step, wait_for
+from common import BINARY, DEPLOY, Failed, Scene, attempt, need, run, step, wait_for
 from hosts import Lan
 
 # What the operator does with $OLD and $NEW, and the path under which the node is found afterwards.
@@ -114,6 +114,7 @@ class Site:
         """Ends when the node serves, and nothing advises a start or an answer."""
         for _ in range(STEPS_MAX):
             if command := advice_in(printed):
+                print(f'          $ {command}')
                 printed = start(self.host, command)
                 if 'systemctl start' in command or 'exit status' not in printed and 'To start it' not in printed:
                     printed = ''
@@ -125,7 +126,9 @@ class Site:
 
     def settled_status(self):
         code, printed = shell(self.host, 'packmaster status')
-        return (code, printed) if advice_in(printed) or 'Healthy' in printed else None
+        if not advice_in(printed) and 'Healthy' not in printed:
+            raise Failed(printed)
+        return code, printed
 
     def move(self, way):
         lines, place = WAYS[way]
@@ -135,7 +138,7 @@ class Site:
         path = NEW if place == 'NEW' else self.old
         command = f'packmaster service {path}' if self.is_service else f'packmaster join --data {path}'
         printed = start(self.host, 'systemctl start packmaster' if self.is_service and place == 'OLD' else command)
-        self.follow_advice(printed if 'is a copy of' in printed else '')
+        self.follow_advice(printed if 'replace-original' in printed else '')
         self.order()
         must(self.host, 'sync')
         self.host.power_off()
@@ -148,7 +151,7 @@ class Site:
         self.check(path)
 
     def check(self, path):
-        wait_for('a good check', lambda: shell(self.host, f'packmaster status --check --data {path}')[0] == 0)
+        wait_for('a good check', lambda: run(*self.host.within(), 'packmaster', 'status', '--check', '--data', path))
         assert must(self.host, f'flock -n {NEW}/lock true || echo used') == 'used\n', 'the node runs in another place'
         copy = self.lan.home / 'shared/back.durus'
 

@@ -42,7 +42,7 @@ use crate::root;
 pub(crate) static SYNC_OBSERVER: OnceLock<fn(&str, Duration)> = OnceLock::new();
 
 /// The file whose lock shows that a process uses this directory.
-pub(crate) const LOCK_FILE_NAME: &str = "lock";
+const LOCK_FILE_NAME: &str = "lock";
 /// A removed file of at least this length is closed on another thread.
 const BACKGROUND_CLOSE_BYTES_MIN: u64 = 16 << 20;
 
@@ -156,6 +156,25 @@ impl PosixDisk {
         root::give_to_owner(&path);
         flock(&file, &path, "another packmaster node runs in this directory")?;
         Ok(DirLock { file })
+    }
+
+    /// Like `lock`, but writes nothing, so it works on a read-only disk. None if nobody has ever locked the directory.
+    pub(crate) fn lock_if_used(&self) -> Result<Option<DirLock>, DiskError> {
+        let path = self.checked_path("lock", LOCK_FILE_NAME)?;
+        let file = match File::open(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            opened => opened.map_err(to_disk_error("lock", &path))?,
+        };
+        // On NFS, a file that is open for reading can have only a shared lock.
+        file.try_lock_shared()
+            .map_err(|error| match error {
+                TryLockError::WouldBlock => {
+                    io::Error::other("a packmaster node runs in this directory")
+                }
+                TryLockError::Error(error) => error,
+            })
+            .map_err(to_disk_error("lock", &path))?;
+        Ok(Some(DirLock { file }))
     }
 
     fn checked_path(&self, verb: &'static str, name: &str) -> Result<PathBuf, DiskError> {

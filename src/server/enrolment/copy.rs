@@ -7,6 +7,7 @@
 mod new_database;
 mod paths;
 mod replaced;
+mod stand_in;
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -24,6 +25,7 @@ pub(super) use self::replaced::has_moved_back;
 pub use self::replaced::{
     has_come_from_elsewhere, has_left, lock_without_writing, mark_as_replaced, originals_to_replace,
 };
+pub use self::stand_in::{record_as_stand_in, stand_in_of};
 use super::home::{EnrolmentDirectory, is_read_denied, read_json, write_json};
 use super::{Result, refuse};
 use crate::config::{HostSystemFiles, file};
@@ -257,7 +259,11 @@ pub fn record_place(home: &EnrolmentDirectory, originals: &[EnrolmentDirectory])
     let _lock = former.as_ref().map(|_| lock(home)).transpose()?;
     record_former_place(home, originals)?;
     home.remove_outdated_marker()?;
-    former.map_or(Ok(()), |former| paths::rewrite(home, &former))
+    let Some(former) = former else { return Ok(()) };
+    if !originals.is_empty() {
+        stand_in::remove_carried_record(home);
+    }
+    paths::rewrite(home, &former)
 }
 
 /// Records the `originals`. Without any, the directory has moved from its former place.

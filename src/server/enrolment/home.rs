@@ -175,7 +175,7 @@ impl EnrolmentDirectory {
     }
 
     /// The copy that has replaced this directory.
-    pub(super) fn replacement(&self) -> Option<EnrolmentDirectory> {
+    pub fn replacement(&self) -> Option<EnrolmentDirectory> {
         self.copy_in_marker().filter(|_| !self.is_marker_outdated())
     }
 

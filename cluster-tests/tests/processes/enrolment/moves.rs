@@ -52,6 +52,13 @@ fn the_status_advises_the_twin_that_has_the_commits_of_the_other() {
             0,
             &format!("{}; packmaster ctl pack --wait --data large/*", set("2972", "'large'")),
         );
+        let found = hosts.attempt(0, "cd site; packmaster status");
+        assert!(
+            found
+                .as_ref()
+                .map_or_else(|why| why.contains("runs in another directory"), |_| rename != ":"),
+            "{found:?}"
+        );
         node.stop();
         let printed = hosts.refuses(0, "cd site; packmaster status", "has all commits of");
         assert_eq!(printed.matches("packmaster join").count(), 1, "{printed}");
@@ -98,7 +105,7 @@ fn damage_in_the_original_leaves_its_commits_unknown_and_a_torn_end_does_not() {
         );
         if has_started {
             let node = hosts.start(0, PRODUCTION);
-            wait_for_problem(&hosts, "site", "damaged");
+            wait_for_problem(&hosts, "site", "neither votes nor acknowledges");
             node.stop();
         }
         let printed = hosts.refuses(0, REPLACE, "the original is damaged");

@@ -139,6 +139,7 @@ pub(crate) fn inventory(named: &[PathBuf]) -> Vec<Entry> {
     PACKAGED.iter().for_each(|path| add_if_ours(&mut all, path.as_ref(), far));
     note_copies(&mut all, &in_use);
     end_unmarked_originals(&mut all);
+    follow_replacements(&mut all);
     for entry in &mut all {
         if here
             .as_ref()
@@ -235,6 +236,19 @@ fn end_unmarked_originals(all: &mut [Entry]) {
         if entry.replacement.is_some() {
             entry.state = State::Ended;
         }
+    }
+}
+
+/// A place that leads to a replaced original means the database that has moved away from there.
+fn follow_replacements(all: &mut Vec<Entry>) {
+    let replacement_of = |entry: &Entry| {
+        let own = entry.home.as_ref().filter(|_| entry.state == State::Ended)?;
+        let copy = entry.replacement.clone().or_else(|| own.replacement())?;
+        let has_replaced = copy::answer_of(&copy) == Some(copy::Answer::ReplacesOriginal);
+        (has_replaced && copy.is_copy_of(own)).then_some((copy, entry.distance))
+    };
+    for (copy, distance) in Vec::from_iter(all.iter().filter_map(replacement_of)) {
+        entry_of(all, copy, distance);
     }
 }
 

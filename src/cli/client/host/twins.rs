@@ -31,10 +31,14 @@ pub(crate) fn describe_stopped(meant: &[Entry], all: &[Entry]) -> Vec<String> {
     if entries.is_empty() {
         entries = outdated;
     }
-    let mut sentences = Vec::new();
+    let (all, mut sentences) = with_stand_ins(all, &entries);
     for entry in entries {
-        let twins = stopped_twins_at_addresses_of(entry, all);
-        let sentence = if twins.len() > 1 { choose_among(twins) } else { describe(entry) };
+        let twins = twins_at_addresses_of(entry, &all);
+        let sentence = match twins.iter().find(|twin| twin.entry.socket.is_some()) {
+            Some(running) => point_to_running(running.home),
+            None if twins.len() > 1 => choose_among(twins),
+            None => describe(entry),
+        };
         if !sentences.contains(&sentence) {
             sentences.push(sentence);
         }
@@ -42,11 +46,39 @@ pub(crate) fn describe_stopped(meant: &[Entry], all: &[Entry]) -> Vec<String> {
     sentences
 }
 
+/// Adds the copies that have run in place of the `stopped` nodes. Also returns a sentence for each that is missing.
+fn with_stand_ins(all: &[Entry], stopped: &[&Entry]) -> (Vec<Entry>, Vec<String>) {
+    let (mut all, mut missing) = (all.to_vec(), Vec::new());
+    let startable = stopped.iter().filter(|entry| entry.state == State::Complete);
+    for (home, record) in startable.filter_map(|entry| copy::stand_in_of(entry.home.as_ref()?)) {
+        if all.iter().any(|entry| entry.is_in(&home)) {
+            continue;
+        }
+        let [path, record] = [home.path(), &record].map(|path| quoted(&path.to_string_lossy()));
+        match Entry::read(home) {
+            Entry { state: State::Missing, .. } => missing.push(printable(&format!(
+                "{path} is missing. It has run in place of this node, and may have newer commits: mount its disk, and \
+                 repeat this command. Only if it is gone for good: rm {record}"
+            ))),
+            entry => all.push(entry),
+        }
+    }
+    (all, missing)
+}
+
+fn point_to_running(twin: &EnrolmentDirectory) -> String {
+    let path = quoted(&twin.path().to_string_lossy());
+    printable(&format!(
+        "{} runs in another directory: packmaster status --data {path}",
+        twin.title()
+    ))
+}
+
 /// The entry itself is among them.
-fn stopped_twins_at_addresses_of<'a>(entry: &Entry, all: &'a [Entry]) -> Vec<Twin<'a>> {
-    let can_start =
-        |entry: &Entry| entry.is_node() && entry.state == State::Complete && entry.socket.is_none();
-    let Some(own) = entry.home.as_ref().filter(|_| can_start(entry)) else { return Vec::new() };
+fn twins_at_addresses_of<'a>(entry: &Entry, all: &'a [Entry]) -> Vec<Twin<'a>> {
+    let can_start = |entry: &Entry| entry.is_node() && entry.state == State::Complete;
+    let is_stopped = can_start(entry) && entry.socket.is_none();
+    let Some(own) = entry.home.as_ref().filter(|_| is_stopped) else { return Vec::new() };
     let twin = |entry: &'a Entry| {
         let home = entry.home.as_ref().filter(|home| home.is_copy_of(own))?;
         (can_start(entry) && copy::have_same_address(home, own)).then(|| Twin {

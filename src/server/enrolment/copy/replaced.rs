@@ -1,13 +1,12 @@
 //! What becomes of an original whose copy takes its place. Its disk may be read-only, full or failing.
 
-use std::fs::{File, TryLockError};
-use std::io::{self, ErrorKind};
+use std::io;
 
 use rustix::io::Errno;
 
 use super::{earlier_places, former_place, is_original, originals_of, paths, read_record};
-use crate::disk::posix::LOCK_FILE_NAME;
-use crate::enrolment::home::{EnrolmentDirectory, file_error};
+use crate::disk::posix::{DirLock, PosixDisk};
+use crate::enrolment::home::EnrolmentDirectory;
 use crate::enrolment::{EnrolmentError, Result, refuse};
 use crate::security::SecurityError;
 
@@ -50,19 +49,8 @@ pub fn originals_to_replace(
 }
 
 /// Fails while a node runs in the directory, and keeps one from starting. None: no node has ever run there.
-pub fn lock_without_writing(home: &EnrolmentDirectory) -> Result<Option<File>> {
-    let path = home.path().join(LOCK_FILE_NAME);
-    let file = match File::open(&path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        opened => opened.map_err(|error| file_error(&path, error))?,
-    };
-    match file.try_lock_shared() {
-        Ok(()) => Ok(Some(file)),
-        Err(TryLockError::WouldBlock) => {
-            refuse("a packmaster node runs in this directory".to_owned())
-        }
-        Err(TryLockError::Error(error)) => Err(file_error(&path, error)),
-    }
+pub fn lock_without_writing(home: &EnrolmentDirectory) -> Result<Option<DirLock>> {
+    PosixDisk::read_only(home.path()).lock_if_used().or_else(|error| refuse(error.to_string()))
 }
 
 /// Keeps the original from starting. Returns the cause if its disk does not take the marker.

@@ -20,8 +20,8 @@ use slog::{Logger, info};
 use super::NodeError;
 use crate::config::{Config, memory};
 use crate::disk::HashBehind;
-use crate::enrolment::creation_mark;
 use crate::enrolment::home::EnrolmentDirectory;
+use crate::enrolment::{copy, creation_mark};
 use crate::node::datadir::identity::{self, IdentityError, mark_first_start_complete, new_boot_id};
 use crate::node::datadir::prepare::{PrepareError, PreparedDataDirectory, lock, prepare_locked};
 use crate::node::datadir::salvage::ChecksumFileBackup;
@@ -89,6 +89,7 @@ pub(in crate::node) fn begin(
         info!(log, "if the data directory is lost while no other member runs, `serve` creates an empty database";
             "why" => %error);
     }
+    home.iter().for_each(copy::record_as_stand_in);
     join::remove_announced_uuid_file(&*prepared.disk).map_err(IdentityError::from)?;
     Ok(StartedNode { data_directory: prepared, boot_id, core, raft_log })
 }

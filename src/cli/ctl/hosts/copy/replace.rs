@@ -12,6 +12,7 @@ use packmaster_core::admin::problems::{DIRECTORY_COPIED_CODE, ORIGINAL_MISSING_C
 use packmaster_core::control::ARCHIVE_URL;
 use packmaster_core::datadir::orphans::ORPHANS_DIRECTORY;
 use packmaster_core::next_step::quoted;
+use packmaster_server::disk::posix::DirLock;
 use packmaster_server::enrolment::copy::{self, Answer};
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::node::admin::archiver::TAKEOVER_MARKER_FILE;
@@ -28,7 +29,7 @@ struct StoppedOriginal<'a> {
     home: &'a EnrolmentDirectory,
     /// Whether the copy has its commits.
     evidence: Evidence,
-    _lock: Option<std::fs::File>,
+    _lock: Option<DirLock>,
 }
 
 pub(super) fn run(
@@ -68,6 +69,7 @@ fn replace(home: &EnrolmentDirectory, accepts_loss: bool) -> Result<Vec<String>>
     let missing = copy::missing_originals(home).into_iter().chain(copy::former_place(home));
     let missing = missing.filter(|place| !place.has_metadata()).next_back();
     copy::record_place(home, &originals)?;
+    copy::record_as_stand_in(home);
     let mut lines = vec![format!("{path} has replaced its original.")];
     for original in &stopped {
         allow_new_timeline(home)?;

@@ -87,10 +87,6 @@ const BESIDE_THE_VERDICT: &[(&str, Damage)] = &[
         archive(view).error = "not written".into();
         report(view, 1).enrolment.as_mut().unwrap().copy_of = "/srv/site/shop.packmaster".into();
     }),
-    ("original_missing", |view| {
-        enrol(view, &[1, 2, 3]);
-        report(view, 1).enrolment.as_mut().unwrap().missing_original = "/srv/old".into();
-    }),
     ("archive_damaged", |view| archive(view).fault = "a piece is missing".into()),
     ("archive_behind", |view| archive(view).current_wall_us -= HOUR_US),
     ("archive_behind", |view| {
@@ -139,6 +135,15 @@ const BESIDE_THE_VERDICT: &[(&str, Damage)] = &[
     ("proxy_not_ready", |view| troubled_proxy(view, Cause::NoData)),
     ("proxy_of_other_cluster", |view| report(view, 3).stray_proxies = vec!["web1".into()]),
 ];
+
+#[test]
+fn a_missing_original_is_named_and_does_not_fail_the_check() {
+    let mut view = cluster(3);
+    enrol(&mut view, &[1, 2, 3]);
+    report(&mut view, 1).enrolment.as_mut().unwrap().missing_original = "/srv/old".into();
+    assert_eq!(codes(&view), ["original_missing"]);
+    assert_eq!(render::exit_code_and_line(&status(&view)).0, 0);
+}
 
 #[test]
 fn the_check_fails_and_says_why_although_the_verdict_is_healthy() {
