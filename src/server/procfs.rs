@@ -27,11 +27,6 @@ pub(crate) fn own_open_file_count() -> Option<usize> {
     fs::read_dir("/proc/self/fd").ok().map(Iterator::count)
 }
 
-/// The text of proc_pid_limits(5).
-pub(crate) fn own_limits() -> Option<String> {
-    read_text("/proc/self/limits")
-}
-
 /// The text of proc_pid_status(5).
 pub(crate) fn own_status() -> Option<String> {
     read_text("/proc/self/status")

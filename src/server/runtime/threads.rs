@@ -248,9 +248,11 @@ impl JobThreads {
     }
 }
 
-/// Lowers the priority of this thread. On Linux each thread has its own nice value.
+/// Gives this thread a nice value that is `nice` above the main thread's. On Linux each thread has its own value, and
+/// the kernel limits it to 19.
 pub(crate) fn lower_thread_priority(nice: i32) -> rustix::io::Result<()> {
-    rustix::process::setpriority_process(None, nice)
+    let of_main_thread = rustix::process::getpriority_process(Some(rustix::process::getpid()))?;
+    rustix::process::setpriority_process(None, of_main_thread + nice)
 }
 
 struct NiceFailureLogger {
@@ -528,7 +530,7 @@ mod tests {
             lower_thread_priority(JOB_NICE).unwrap();
             nice()
         });
-        assert_eq!(inside.join().unwrap(), JOB_NICE.max(before));
+        assert_eq!(inside.join().unwrap(), (before + JOB_NICE).min(19));
         assert_eq!(nice(), before);
     }
 

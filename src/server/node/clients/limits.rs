@@ -5,14 +5,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use rustix::process::{Resource, Rlimit, setrlimit};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use slog::{Logger, info, warn};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::durus_listener::{FDS_PER_TLS_CLIENT, PENDING_HANDSHAKES_MAX};
 use crate::config::{self, Listener};
 use crate::net::strangers::{SLOTS_PER_PORT, reduce_slots_per_port};
-use crate::procfs;
 pub use crate::telemetry::log::LogThrottle;
 
 /// Files that are reserved for the process itself: data files, logs, and the connections of peers.
@@ -107,10 +106,9 @@ pub(crate) fn fit_to_open_files(limits: &mut config::Limits, listeners: &[Listen
 /// not allow so many, returns a lower number of clients and logs that. Other connections then get fewer places as well,
 /// so that no number of connections can take the files that the process needs for its data.
 pub fn raise_fd_limit(clients_max: usize, tls_listeners: usize, log: &Logger) -> usize {
-    let Some((may, most)) = open_file_limits() else {
-        warn!(log, "cannot find out how many files this process may open: no /proc/self/limits");
-        return clients_max;
-    };
+    // systemd allows this call in every filter: it is in the set @default.
+    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
+    let [may, most] = [current, maximum].map(|limit| limit.unwrap_or(u64::MAX));
     let each = if tls_listeners > 0 { FDS_PER_TLS_CLIENT } else { 1 };
     let places = CONNECTION_SLOT_FDS + (tls_listeners * PENDING_HANDSHAKES_MAX) as u64;
     let needed = clients_max as u64 * each + places + RESERVED_FDS;
@@ -142,18 +140,6 @@ pub fn raise_fd_limit(clients_max: usize, tls_listeners: usize, log: &Logger) ->
     fits
 }
 
-/// Soft and hard limit, read from /proc: hardened services may not use the system call, and rustix assumes that it
-/// cannot fail.
-fn open_file_limits() -> Option<(u64, u64)> {
-    let limits = procfs::own_limits()?;
-    let line = limits.lines().find_map(|line| line.strip_prefix("Max open files"))?;
-    let mut words = line.split_whitespace().map(|word| match word {
-        "unlimited" => Some(u64::MAX),
-        number => number.parse().ok(),
-    });
-    Some((words.next()??, words.next()??))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -181,8 +167,6 @@ mod tests {
     #[test]
     fn there_are_files_for_a_few_clients() {
         let log = Logger::root(slog::Discard, slog::o!());
-        let (may, most) = open_file_limits().unwrap();
-        assert!(0 < may && may <= most);
         assert_eq!(raise_fd_limit(3, 0, &log), 3);
     }
 }

@@ -77,8 +77,6 @@ pub(super) struct SystemdUnitSpec {
     readable_paths: BTreeSet<PathBuf>,
     writable_paths: BTreeSet<PathBuf>,
     changes_socket_owner: bool,
-    /// The node looks in /proc/locks for a stock server that has the imported file open.
-    needs_proc_locks: bool,
 }
 
 impl SystemdUnitSpec {
@@ -95,7 +93,6 @@ impl SystemdUnitSpec {
             client_addresses: Vec::new(),
             tcp_listen_addresses: Vec::new(),
             changes_socket_owner: false,
-            needs_proc_locks: false,
             unit,
             user,
             binary_path,
@@ -126,7 +123,6 @@ impl SystemdUnitSpec {
         self.allow_writing_beside(config.log.file.as_deref());
         self.allow_writing_beside(config.ctl.path.as_deref());
         let original = home.metadata()?.original.map(|original| original.path);
-        self.needs_proc_locks = original.is_some();
         self.readable_paths.extend(original);
         self.writable_paths.extend(
             SERVICE_MOUNTS.map(PathBuf::from).into_iter().chain(archive_dir_to_allow(home)),
@@ -247,7 +243,8 @@ impl SystemdUnitSpec {
         let home = if uses(&["/home", "/root", "/run/user"]) { "read-only" } else { "yes" };
         writeln!(text, "ProtectHome={home}")?;
         writeln!(text, "PrivateTmp={}", if uses(&["/tmp", "/var/tmp"]) { "no" } else { "yes" })?;
-        writeln!(text, "ProcSubset={}", if self.needs_proc_locks { "all" } else { "pid" })?;
+        // A node reads the kernel's boot id, and /proc/locks.
+        writeln!(text, "ProcSubset={}", if self.role == Role::Node { "all" } else { "pid" })?;
         let is_volatile =
             |path: &&PathBuf| path.starts_with("/run") || path.starts_with("/var/run");
         for path in self.socket_and_log_dirs.iter().filter(is_volatile) {
