@@ -40,6 +40,7 @@ use serde::de::DeserializeOwned;
 use self::RequestFailure::{NotSent, Unanswered};
 use self::StatusRequestError::{Absent, Running};
 
+const STATUS_WITH_ALL_MEMBERS: admin::Status = admin::Status { with_configured_members: true };
 /// When one node has sent its status, the others have this much more time to send theirs.
 const OTHER_STATUSES_TIMEOUT: Duration = Duration::from_millis(500);
 /// A node that greets but does not send its status within this time is skipped.
@@ -238,13 +239,15 @@ impl Client {
         }
     }
 
+    /// The status for commands that act on the members. If [`Status::knows_members`] is false, its `nodes` come from a
+    /// configuration.
     pub fn status(&self) -> Result<Status, Failure> {
-        decode_status(&self.status_raw()?)
+        decode_status(&self.best_status(STATUS_WITH_ALL_MEMBERS)?)
     }
 
     /// The cluster's wall clock time in microseconds. `None` if no node answers, or the node has version 0.3.0.
     pub(crate) fn cluster_time_us(&self) -> Option<u64> {
-        let reply = self.look(Verb::Status(admin::Status {})).ok()?;
+        let reply = self.look(Verb::Status(admin::Status::default())).ok()?;
         let time = <admin::ClusterTime as prost::Message>::decode(reply.data).ok()?;
         Some(time.wall_us).filter(|wall_us| *wall_us > 0)
     }
@@ -255,7 +258,8 @@ impl Client {
             GreetingError::Unreachable(why) => Absent(why),
             other => Running(other.to_string()),
         })?;
-        let reply = self.request_on_stream(stream, Verb::Status(admin::Status {}), false, deadline);
+        let reply =
+            self.request_on_stream(stream, Verb::Status(STATUS_WITH_ALL_MEMBERS), false, deadline);
         let reply = reply.map_err(|(NotSent(why) | Unanswered(why))| Running(why))?;
         let reply = require_success(reply).map_err(|failure| Running(failure.to_string()))?;
         parse_status(&reply.json).map_err(|error| Running(not_understood(error).to_string()))
@@ -280,7 +284,11 @@ impl Client {
     /// The status as JSON. A node that is cut off, or whose disk hangs, knows less than the others. So if the first
     /// answer calls the cluster unavailable, all nodes are asked, and the status with the latest epoch is returned.
     pub fn status_raw(&self) -> Result<serde_json::Value, Failure> {
-        let status = || Verb::Status(admin::Status {});
+        self.best_status(admin::Status::default())
+    }
+
+    fn best_status(&self, request: admin::Status) -> Result<serde_json::Value, Failure> {
+        let status = || Verb::Status(request);
         let is_available =
             |status: &serde_json::Value| status["verdict"] != Verdict::Unavailable.as_str();
         let rank = |status: &serde_json::Value| (status["epoch"].as_u64(), is_available(status));
@@ -298,7 +306,7 @@ impl Client {
 
     /// The statuses of all nodes that answer soon.
     pub fn statuses(&self) -> Vec<Status> {
-        let replies = self.query_all_nodes(&Verb::Status(admin::Status {}));
+        let replies = self.query_all_nodes(&Verb::Status(STATUS_WITH_ALL_MEMBERS));
         replies.iter().filter_map(|status| decode_status(status).ok()).collect()
     }
 

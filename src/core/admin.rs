@@ -30,7 +30,10 @@ use time::format_description::well_known::Rfc3339;
 
 /// The answer to `status`, with its JSON.
 pub fn status_reply(id: u64, view: &view::ClusterView) -> AdminReply {
-    let report = status::report(view);
+    report_reply(id, status::report(view))
+}
+
+pub(crate) fn report_reply(id: u64, report: model::StatusReport) -> AdminReply {
     let json = serde_json::to_vec(&report).expect("a status is always representable");
     done_reply(id, report.status.summary, json)
 }

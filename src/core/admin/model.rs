@@ -71,7 +71,7 @@ pub struct Status {
     /// Older generations that are kept only because a member is behind; `null` if there are none.
     #[serde(default)]
     pub held_back: Option<RetainedFiles>,
-    /// All members, also those that do not answer.
+    /// All members, also those that do not answer. But see [`Status::knows_members`].
     pub nodes: Vec<NodeStatus>,
     /// Processes of `packmaster proxy`. They do not affect the verdict.
     #[serde(default)]
@@ -168,6 +168,11 @@ impl Status {
     #[doc(hidden)]
     pub fn own(&self) -> Option<&NodeStatus> {
         self.own_node()
+    }
+
+    /// False for a node without a Raft log. Its `nodes` may lack members, and may give them the wrong roles.
+    pub fn knows_members(&self) -> bool {
+        self.epoch > 0 || !self.own_node().is_some_and(|own| own.has_no_votes)
     }
 
     /// The row of the serving master, if there is one.

@@ -21,7 +21,7 @@ use packmaster_proto::control::{
 
 use self::lag::{compute_lag, reported_position, reported_tip};
 use self::safety::check_eligible;
-use self::summary::{Place, Summary};
+use self::summary::{CATCHING_UP_LAG_S_MIN, Place, Summary};
 use super::listings::generations;
 use super::model::words::{NodeRole, anomaly_kind_name};
 use super::model::{
@@ -49,6 +49,15 @@ pub fn status(view: &ClusterView) -> Status {
 
 /// The whole status, computed from `view` alone.
 pub fn report(view: &ClusterView) -> StatusReport {
+    let mut report = report_with_configured_members(view);
+    if report.grounds.exclusion.is_some() && !report.status.knows_members() {
+        report.status.nodes.retain(|node| exclusion::has_heard_of(view, NodeId(node.id)));
+    }
+    report
+}
+
+/// In this status, a node without a Raft log also lists the members that it knows only from its configuration.
+pub(crate) fn report_with_configured_members(view: &ClusterView) -> StatusReport {
     let state = &view.state;
     let link_names = |ends: [NodeId; 2]| ends.map(|id| view.name(id));
     let restore = state.restores.as_ref().and_then(|restores| restores.running.as_ref());
@@ -440,6 +449,11 @@ fn node_state_text(view: &ClusterView, id: NodeId) -> String {
     }
     if let Some(master) = view.stalled_from_master(id) {
         return format!("data does not flow between it and {}", view.name(master));
+    }
+    // A slave's own word for this changes with each commit in flight. Its row must agree with the summary.
+    if view.in_step(id) && ["in step", "catching up"].contains(&beat.report().state.as_str()) {
+        let is_late = compute_lag(view, id, beat).seconds >= CATCHING_UP_LAG_S_MIN;
+        return if is_late { "catching up" } else { "in step" }.to_owned();
     }
     if !beat.report().state.is_empty() {
         return beat.report().state.clone();

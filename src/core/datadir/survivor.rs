@@ -129,10 +129,12 @@ pub fn survivor_from_status(place: &str, status: &Status) -> Survivor {
         status.nodes.iter().filter(|node| is(node)).map(|node| node.name.clone()).collect()
     };
     let members = status.nodes.iter().map(|node| (node.name.clone(), node.addresses.peer.clone()));
+    // Members from a configuration are worth asking, but do not show who votes.
+    let voters = |is| if status.knows_members() { names(is) } else { Vec::new() };
     let cluster = ClusterKnowledge {
         members: members.collect(),
-        data_voters: names(|node| node.is_data_voter()),
-        raft_voters: names(|node| node.raft_voter),
+        data_voters: voters(|node| node.is_data_voter()),
+        raft_voters: voters(|node| node.raft_voter),
         witnesses: names(|node| node.is(NodeRole::Witness)),
         has_local_durability: status.has_durability(Durability::Local),
     };

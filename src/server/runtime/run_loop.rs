@@ -293,7 +293,8 @@ mod tests {
     #[test]
     fn a_request_for_the_status_is_the_last_input_of_its_round() {
         let (to_core, mut inputs) = InputSender::channel().unwrap();
-        let message = AdminRequest { verb: Some(Verb::Status(Status {})), ..Default::default() };
+        let message =
+            AdminRequest { verb: Some(Verb::Status(Status::default())), ..Default::default() };
         to_core.put(Input::Admin { request: 1, message });
         to_core.put(Input::PeerUp { peer: NodeId(2) });
         to_core.put(Input::ClientClosed { conn: ConnId(1) });

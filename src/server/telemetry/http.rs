@@ -155,7 +155,7 @@ fn unavailable_response(why: impl Display) -> Response {
 }
 
 async fn status_json_response(send: impl RequestFn) -> Response {
-    match request_from_core(send, Verb::Status(admin::Status {})).await {
+    match request_from_core(send, Verb::Status(admin::Status::default())).await {
         Ok(reply) => ([(CONTENT_TYPE, "application/json")], reply.json).into_response(),
         Err(why) => unavailable_response(why),
     }
@@ -194,11 +194,12 @@ async fn front_page(
 }
 
 pub(super) async fn request_status(send: impl RequestFn) -> Result<Status> {
-    request_json(send, Verb::Status(admin::Status {})).await
+    request_json(send, Verb::Status(admin::Status::default())).await
 }
 
 pub(super) async fn request_report(send: impl RequestFn) -> Result<StatusReport> {
-    let json: serde_json::Value = request_json(send, Verb::Status(admin::Status {})).await?;
+    let json: serde_json::Value =
+        request_json(send, Verb::Status(admin::Status::default())).await?;
     let status = super::parse_status(json.to_string().as_bytes()).map_err(NoStatus::Unreadable)?;
     Ok(StatusReport::new(status, &json))
 }

@@ -109,6 +109,7 @@ fn verdict_words(report: &StatusReport) -> &'static str {
 fn render_verdict(report: &StatusReport) -> Markup {
     let StatusReport { status, explanation, claims, grounds, .. } = report;
     let word = verdict_words(report);
+    let nobody = if grounds.exclusion.is_some() { "unknown" } else { "none" };
     let fate = &status.if_master_died;
     let successor = match (claims.has_successor, &fate.winner) {
         (Certainty::Proved, Some(winner)) => &format!("{winner} takes over"),
@@ -123,7 +124,7 @@ fn render_verdict(report: &StatusReport) -> Markup {
                 @if status.pack.is_some() { ", packing" } }
             p { (explanation) }
             dl.facts {
-                (render_fact("Master", status.master.as_deref().unwrap_or("none")))
+                (render_fact("Master", status.master.as_deref().unwrap_or(nobody)))
                 @if status.master.is_some() && status.nodes.len() > 1 {
                     (render_fact("If the master fails", successor))
                 }
@@ -131,7 +132,7 @@ fn render_verdict(report: &StatusReport) -> Markup {
                 (render_fact("Durability", &status.durability))
                 (render_fact("Epoch", status.epoch))
                 @if let Some(generation) = &status.generation { (render_fact("Generation", generation.number)) }
-                (render_fact("Raft leader", status.raft_leader.as_deref().unwrap_or("none")))
+                (render_fact("Raft leader", status.raft_leader.as_deref().unwrap_or(nobody)))
                 @if status.has_durability(Durability::Local) {
                     (render_fact("Transactions at risk", fate.transactions_at_risk)) }
             }

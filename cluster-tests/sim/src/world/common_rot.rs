@@ -273,7 +273,7 @@ impl World {
 
     /// Requests the node's status. Returns JSON null if the node does not answer.
     pub(super) fn asked_status(&mut self, node: usize) -> Value {
-        let request = self.ask(node, Verb::Status(Status {}));
+        let request = self.ask(node, Verb::Status(Status::default()));
         let reply = |world: &World| world.last_reply.clone().filter(|reply| reply.id == request);
         self.until(self.now + 1_000_000, |world| reply(world).is_some());
         reply(self).and_then(|reply| serde_json::from_slice(&reply.json).ok()).unwrap_or_default()

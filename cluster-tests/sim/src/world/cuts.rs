@@ -121,7 +121,7 @@ impl World {
     pub(super) fn status_of(&mut self, node: usize) -> Status {
         // The node may answer before `ask` returns.
         self.balancer = Some(Vec::new());
-        let request = self.ask(node, Verb::Status(admin::Status {}));
+        let request = self.ask(node, Verb::Status(admin::Status::default()));
         let reply = |world: &World| {
             world.balancer.iter().flatten().find(|reply| reply.id == request).cloned()
         };

@@ -33,7 +33,7 @@ impl World {
         let after = self.rng.between(100_000, 600_000);
         self.at(after, Event::Maintain);
         let by = self.rng.index(self.hosts.len());
-        self.maintainer.asked = self.ask(by, Verb::Status(Status {}));
+        self.maintainer.asked = self.ask(by, Verb::Status(Status::default()));
         if self.mending {
             return;
         }

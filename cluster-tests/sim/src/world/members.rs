@@ -146,7 +146,7 @@ impl World {
                     // refused.
                     world.ask(by, Verb::SetPause(SetPause::default()));
                 }
-                world.status_asked = Some(world.ask(by, Verb::Status(Status {})));
+                world.status_asked = Some(world.ask(by, Verb::Status(Status::default())));
             }
             world.members.is_some()
         };

@@ -26,7 +26,7 @@ impl World {
             self.promises.clear();
             for node in 0..self.hosts.len() {
                 if self.hosts[node].process.is_some() {
-                    let request = self.ask(node, Verb::Status(Status {}));
+                    let request = self.ask(node, Verb::Status(Status::default()));
                     self.promises.insert(request, None);
                 }
             }

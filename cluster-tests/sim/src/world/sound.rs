@@ -276,7 +276,7 @@ impl World {
             assert!(self.hosts[0].refused, "violated SaysWhy: no node runs, and none has said why");
             return false;
         };
-        self.soundness.asked = Some(self.ask(by, Verb::Status(Status {})));
+        self.soundness.asked = Some(self.ask(by, Verb::Status(Status::default())));
         self.until(self.now + SAYS_WITHIN_US, |world| world.soundness.status.is_some());
         let status = self.soundness.status.take().expect("violated SaysWhy: there is no status");
         let (summary, next) = (status["summary"].to_string(), status["next"].to_string());

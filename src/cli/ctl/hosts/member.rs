@@ -448,7 +448,10 @@ fn progress_line(row: &NodeStatus, status: &Status) -> String {
 }
 
 fn list_members(client: &Client) -> Result<CtlOutput, Failure> {
-    let status = client.status()?;
+    let status = crate::client::decode_status(&client.status_raw()?)?;
+    if !status.knows_members() {
+        errln!("warning: {} has no Raft log, so there may be more members", status.answered_by);
+    }
     let json = status.nodes.iter().map(|node| {
         serde_json::json!({
             "name": node.name, "role": node.role, "addresses": node.addresses, "state": node.state,

@@ -137,7 +137,7 @@ fn collect_node_files(node: &Client, with_data: bool) -> Vec<Part> {
 
 /// The node's status as JSON. Suggested commands may contain secret `--set` arguments, so they are cut at `--set`.
 fn redacted_status_json(node: &Client) -> Result<Vec<u8>, Failure> {
-    let mut status = node.raw(Verb::Status(admin::Status {}))?;
+    let mut status = node.raw(Verb::Status(admin::Status::default()))?;
     // `next` has the same advice.
     status["steps"].take();
     let next = status.get_mut("next").and_then(|next| next.as_array_mut());

@@ -89,6 +89,11 @@ fn salvage_running_cluster(client: &Client, args: &Args) -> Result<CtlOutput, Fa
         );
         listing.is_lossless = false;
     }
+    if !members.are_all_known() {
+        listing.text += "\nNo node that answers has a Raft log, so the cluster may have more members. If one of them \
+            may have these bytes undamaged, start it instead.";
+        listing.is_lossless = false;
+    }
     if let Some(why) = members.too_few_members_message() {
         return Err(Failure::Refused(format!("{}\n{why}", listing.text)));
     }

@@ -98,7 +98,7 @@ fn text_below_node_table(
     if is_full {
         out += &status.durability_now.loss_lines();
     }
-    out += &short_facts.unwrap_or_else(|| cluster_fact_lines(status));
+    out += &short_facts.unwrap_or_else(|| cluster_fact_lines(report));
     if is_full || !status.backups.is_empty() {
         for (label, text) in status.backups.rows() {
             out += &format!("{label:8}{}\n", printable(&text));
@@ -116,7 +116,8 @@ fn text_below_node_table(
 
 /// The status in one line without a newline, for output that is refreshed in place.
 pub fn one_line_status(status: &Status) -> String {
-    let master = status.master.as_deref().unwrap_or("none");
+    let master =
+        status.master.as_deref().unwrap_or(if status.knows_members() { "none" } else { "unknown" });
     let generation = status.generation_number();
     let seq = status.nodes.iter().map(|node| node.committed_seq).max().unwrap_or(0);
     let verdict = status.verdict.as_str();
@@ -151,14 +152,16 @@ pub fn one_line_status(status: &Status) -> String {
     line
 }
 
-fn cluster_fact_lines(status: &Status) -> String {
-    let master = status.master.as_deref().unwrap_or("NONE");
-    let leader = status.raft_leader.as_deref().unwrap_or("NONE");
+fn cluster_fact_lines(StatusReport { status, grounds, .. }: &StatusReport) -> String {
+    let nobody = if grounds.exclusion.is_some() { "unknown" } else { "NONE" };
+    let master = status.master.as_deref().unwrap_or(nobody);
+    let leader = status.raft_leader.as_deref().unwrap_or(nobody);
     let generation = match &status.generation {
         Some(generation) => {
             let hash = generation.base_hash.get(..8).unwrap_or("-");
             format!("{} ({hash}, cut at {})", generation.number, generation.cut_seq)
         }
+        None if grounds.exclusion.is_some() => "unknown".to_owned(),
         None => "none yet".to_owned(),
     };
     let master_with_file = status.master_node().filter(|node| node.disk.file_bytes != 0);

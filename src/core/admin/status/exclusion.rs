@@ -48,6 +48,14 @@ pub(in crate::admin) fn refuses_answering_node(view: &ClusterView, id: NodeId) -
         && view.own_turn_away_cause(id).is_some_and(is_refusal)
 }
 
+/// Whether the answering node has heard this member, or a node with a Raft log has named it.
+pub(super) fn has_heard_of(view: &ClusterView, id: NodeId) -> bool {
+    let names_it = |beat: &Beat| !beat.rejoins && beat.views.iter().any(|peer| peer.node == id.0);
+    view.heard.contains_key(&id)
+        || refuses_answering_node(view, id)
+        || view.fresh_beats().any(|(_, beat)| names_it(beat))
+}
+
 /// A running node that can judge the cluster, if the answering node knows of one.
 pub(in crate::admin) fn node_to_ask(view: &ClusterView) -> Option<&Member> {
     let informed = view.fresh_beats().filter(|(member, beat)| {
@@ -96,7 +104,8 @@ pub(super) fn summary(view: &ClusterView, status: &Status, exclusion: Exclusion)
     let cause = cause_sentence(status, exclusion);
     let ignorance =
         format!("{} does not know the state of the cluster or of its data", status.answered_by);
-    let silent = status.nodes.iter().filter(|node| !node.answering);
+    let is_member = |id| status.knows_members() || has_heard_of(view, NodeId(id));
+    let silent = status.nodes.iter().filter(|node| !node.answering && is_member(node.id));
     let silent = Vec::from_iter(silent.map(|node| node.name.as_str())).join(" or ");
     match node_to_ask(view) {
         Some(member) => format!("{cause} {ignorance}: ask {}.", member.name),

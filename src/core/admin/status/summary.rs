@@ -15,7 +15,7 @@ use crate::replication::quorum::Durability;
 use crate::types::NodeId;
 
 /// The summary names a node that has been missing a commit for this long. That is more than two of the slowest syncs.
-const CATCHING_UP_LAG_S_MIN: f64 = 5.0;
+pub(super) const CATCHING_UP_LAG_S_MIN: f64 = 5.0;
 
 /// Where a summary is shown. A headline already gives the verdict, and says if data is safe.
 #[derive(Clone, Copy, PartialEq)]

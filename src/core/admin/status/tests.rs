@@ -324,9 +324,12 @@ fn the_greatest_position_wins_then_the_priority() {
 fn the_first_line_names_a_node_that_has_long_been_missing_a_commit() {
     let mut view = cluster(3);
     *edit(&mut view, 3) = beat(97);
+    edit(&mut view, 3).report.as_mut().unwrap().state = "catching up".into();
     view.now_wall_us = beat(100).report().tip_wall_us + 1_000_000;
     assert!(status(&view).summary.contains("all nodes are in sync"));
+    assert_eq!(status(&view).nodes[2].state_in_words(), "in sync");
     view.now_wall_us += 7_000_000;
+    assert_eq!(status(&view).nodes[2].state_in_words(), "catching up");
     let summary = status(&view).summary;
     assert!(
         summary.starts_with("Healthy: n1 is master, but n3 is still catching up."),

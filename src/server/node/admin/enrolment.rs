@@ -188,7 +188,8 @@ async fn ask_core(gateway: &AdminGateway, asked_by: &str, verb: Verb) -> Result<
 }
 
 async fn fetch_status(gateway: &AdminGateway) -> Result<Status> {
-    let json = ask_core(gateway, "", Verb::Status(admin::Status {})).await?;
+    let request = admin::Status { with_configured_members: true };
+    let json = ask_core(gateway, "", Verb::Status(request)).await?;
     parse_status(&json).map_err(|error| EnrolmentError::NotNow(error.to_string()))
 }
 

@@ -1,4 +1,4 @@
-//! Elections and packs, each put together from its decisions in the history.
+//! Elections, packs and restores, each put together from its decisions in the history.
 
 use maud::{Markup, html};
 use packmaster_core::admin::listings::history::{Decision, History};
@@ -15,7 +15,7 @@ const UNFOLDED_EVENTS_MAX: usize = 4;
 pub struct Event {
     /// The number of the decision that began the event.
     pub decision_number: u64,
-    /// "election" or "pack".
+    /// "election" or "pack". A restore runs as a pack.
     pub kind: &'static str,
     pub began_us: u64,
     /// None while the event is in progress.
@@ -43,6 +43,11 @@ fn event_started_by(first: &Decision, later: &[Decision]) -> Option<Event> {
     let (kind, end, title) = match first.kind() {
         DecisionKind::Fence => {
             let end = next(&[DecisionKind::Opened, DecisionKind::Fence]);
+            // The election that makes a restore take effect is a part of that event.
+            let ends = [DecisionKind::Restore, DecisionKind::Opened, DecisionKind::Fence];
+            if next(&ends).is_some_and(|decision| decision.kind() == DecisionKind::Restore) {
+                return None;
+            }
             let title = match end {
                 None => "Election in progress".to_owned(),
                 Some(end) if end.is_opened() => {
@@ -69,6 +74,18 @@ fn event_started_by(first: &Decision, later: &[Decision]) -> Option<Event> {
                 Some(end) => {
                     cause += &format!("; {}", end.why);
                     "Pack not completed"
+                }
+            };
+            ("pack", end, title.to_owned())
+        }
+        DecisionKind::RestoreStart => {
+            let end = next(&[DecisionKind::Restore, DecisionKind::RestoreCancelled]);
+            let title = match end {
+                None => "Restore in progress",
+                Some(end) if end.kind() == DecisionKind::Restore => "Earlier state restored",
+                Some(end) => {
+                    cause += &format!("; {}", end.why);
+                    "Restore not completed"
                 }
             };
             ("pack", end, title.to_owned())
@@ -118,5 +135,28 @@ fn render_event_list(events: &[Event], wall_us: u64) -> Markup {
                 }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use packmaster_core::admin::listings::history::history;
+    use packmaster_proto::control::{self, ControlState};
+
+    use super::*;
+
+    #[test]
+    fn a_restore_is_not_shown_as_an_election() {
+        use DecisionKind::{Elect, Fence, Generation, Opened, Restore, RestoreStart};
+        let entry = |kind: DecisionKind| control::Decision {
+            what: kind.name().into(),
+            wall_us: 1,
+            ..control::Decision::default()
+        };
+        let kinds = [RestoreStart, Fence, Elect, Generation, Restore, Opened, Fence, Elect, Opened];
+        let state = ControlState { history: kinds.map(entry).into(), ..ControlState::default() };
+        let events = events_in_history(&history("shop", &state, 0).unwrap());
+        let titles = Vec::from_iter(events.iter().map(|event| event.title.as_str()));
+        assert_eq!(titles, ["Earlier state restored", "A master elected"]);
     }
 }

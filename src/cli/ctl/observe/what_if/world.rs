@@ -201,7 +201,7 @@ impl SimulatedCluster {
     }
 
     pub fn node_status(&mut self, node: usize) -> Result<Status> {
-        Ok(parse_status(&self.request(node, Verb::Status(admin::Status {}))?.json)?)
+        Ok(parse_status(&self.request(node, Verb::Status(admin::Status::default()))?.json)?)
     }
 
     /// The running node that knows the most decisions, with its status. Among equals, the master is preferred.

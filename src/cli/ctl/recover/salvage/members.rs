@@ -100,6 +100,11 @@ impl MembersByReachability {
         Ok(MembersByReachability { reachable, unreachable, newest_status: status, restart_timeout })
     }
 
+    /// False if no node that answers has a Raft log.
+    pub fn are_all_known(&self) -> bool {
+        self.newest_status.knows_members()
+    }
+
     pub fn unreachable_names(&self) -> Vec<&str> {
         self.unreachable.iter().map(|(name, _)| name.as_str()).collect()
     }

@@ -100,3 +100,32 @@ fn no_successor_is_promised_that_needs_a_voter_which_takes_no_part() {
     edit(&mut view, 3).takes_part = false;
     assert_eq!(report(&view).claims.has_successor, Disproved);
 }
+
+#[test]
+fn a_node_without_a_raft_log_lists_only_the_members_that_it_has_heard_of() {
+    use packmaster_proto::control::{ControlState, PeerView};
+
+    use crate::admin::status::{report, report_with_configured_members};
+
+    let mut view = cluster(5);
+    view.own = NodeId(1);
+    view.state = ControlState { members: view.state.members.clone(), ..ControlState::default() };
+    view.raft_leader = None;
+    view.heard.retain(|id, _| id.0 <= 2);
+    *edit(&mut view, 1) = Beat { rejoins: true, ..Beat::default() };
+    edit(&mut view, 2).views = vec![PeerView { node: 4, ..PeerView::default() }];
+    let told = report(&view);
+    let names = Vec::from_iter(told.status.nodes.iter().map(|node| node.name.as_str()));
+    assert_eq!(names, ["n1", "n2", "n4"]);
+    let text = crate::admin::render::render_full_status(&told);
+    assert!(text.contains("master unknown") && !text.contains("n3"), "{text}");
+
+    let all = report_with_configured_members(&view).status;
+    let known =
+        crate::datadir::survivor::survivor_from_status("db1", &all).cluster_knowledge.unwrap();
+    assert_eq!(
+        (known.members.len(), known.data_voters.len()),
+        (5, 0),
+        "all are asked, and none counts"
+    );
+}

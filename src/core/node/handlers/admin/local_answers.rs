@@ -9,7 +9,7 @@ use prost::Message;
 
 use crate::admin::listings::{config, generations};
 use crate::admin::view::{ClusterView, LastBeat};
-use crate::admin::{data_reply, history_reply, refusal, status_reply};
+use crate::admin::{data_reply, history_reply, refusal, report_reply, status};
 use crate::delays::NEWCOMER_MS;
 use crate::failover::health::PeerLiveness;
 use crate::node::state::members::{
@@ -20,9 +20,15 @@ use crate::types::NodeId;
 
 pub(super) fn answer_here(request: &AdminRequest, own: &Beat, cx: &Context) -> Option<AdminReply> {
     match request.verb.as_ref() {
-        Some(Verb::Status(_)) => {
+        Some(Verb::Status(asked)) => {
             let data = time::cluster_time(cx).unwrap_or_default().encode_to_vec().into();
-            Some(AdminReply { data, ..status_reply(request.id, &cluster_view(own, cx)) })
+            let view = cluster_view(own, cx);
+            let report = if asked.with_configured_members {
+                status::report_with_configured_members(&view)
+            } else {
+                status::report(&view)
+            };
+            Some(AdminReply { data, ..report_reply(request.id, report) })
         }
         Some(Verb::History(history)) => {
             let state = cx.control.to_protobuf();
