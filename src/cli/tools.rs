@@ -27,7 +27,7 @@ use packmaster_server::disk::posix::PosixDisk;
 pub(crate) use packmaster_server::disk::{destination, last};
 pub(crate) use packmaster_server::own_command::{command_line_with_flag, own_command_replacing};
 use packmaster_server::system::{parent, print_error_and_fail};
-use packmaster_server::terminal::EscapingWriter;
+use packmaster_server::terminal::{EscapingWriter, note_output_error};
 use time::OffsetDateTime;
 use time::macros::format_description;
 
@@ -51,7 +51,7 @@ pub(crate) fn print(line: &str) {
 
 pub(crate) fn try_print_line(line: &str) -> io::Result<()> {
     let mut out = EscapingWriter(io::stdout().lock());
-    writeln!(out, "{line}").and_then(|()| out.flush())
+    note_output_error(writeln!(out, "{line}").and_then(|()| out.flush()))
 }
 
 /// An error and its causes in one line. Some errors repeat their cause in their own text: then the cause is left out.

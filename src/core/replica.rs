@@ -78,6 +78,11 @@ pub trait Source: Send {
         None
     }
 
+    /// Why the source's file is no longer the database that it once was, if that is known. Call this after `files`.
+    fn obsolete_notice(&self) -> Option<String> {
+        None
+    }
+
     /// Fills `buf` from `offset`. The caller will probably continue to read up to `upto`.
     fn read(
         &mut self,

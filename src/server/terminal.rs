@@ -45,13 +45,21 @@ static OUTPUT_ERROR: OnceLock<String> = OnceLock::new();
 
 /// Writes a line to standard output. The command goes on after an error, and fails at its end.
 pub fn print_line(line: std::fmt::Arguments<'_>) {
-    let written = EscapingWriter(io::stdout()).write_all(format!("{line}\n").as_bytes());
-    if let Some(error) = written.err().filter(|error| error.kind() != io::ErrorKind::BrokenPipe) {
-        OUTPUT_ERROR.get_or_init(|| error.to_string());
-    }
+    let _ =
+        note_output_error(EscapingWriter(io::stdout()).write_all(format!("{line}\n").as_bytes()));
 }
 
-/// Why [`print_line`] has lost a line. A reader that has closed the pipe wanted no more.
+/// Lets the command fail at its end if this write to standard output has failed. Returns its argument.
+pub fn note_output_error(written: io::Result<()>) -> io::Result<()> {
+    if let Some(error) =
+        written.as_ref().err().filter(|error| error.kind() != io::ErrorKind::BrokenPipe)
+    {
+        OUTPUT_ERROR.get_or_init(|| error.to_string());
+    }
+    written
+}
+
+/// Why output was lost. A reader that has closed the pipe wanted no more.
 pub fn output_error() -> Option<&'static str> {
     OUTPUT_ERROR.get().map(String::as_str)
 }

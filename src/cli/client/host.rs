@@ -24,7 +24,7 @@ use packmaster_server::system::is_same_file;
 
 use self::choice::Choice::{DefaultPorts, Found, Nothing, Several};
 pub(crate) use self::choice::{Choice, Purpose, choose};
-pub(crate) use self::commits::{Evidence, has_all_commits};
+pub(crate) use self::commits::{Evidence, FileEnds, has_all_commits};
 pub(crate) use self::inventory::{
     Distance, Entry, Standing, State, inventory, processes_and_services,
 };

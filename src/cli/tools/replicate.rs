@@ -37,6 +37,7 @@ mod archiving;
 mod changes;
 mod follow;
 mod gain;
+mod imported;
 mod lag;
 mod local;
 pub(crate) mod nodes;
@@ -57,8 +58,8 @@ The replica is a Durus file like its source. The small file REPLICA.replica besi
 hash that
 the next run compares. While a new replica is being written, it is called REPLICA.part.
 
-Exit status: 0 in sync; 1 refused or failed; 2 usage; 5 the files are not proved to be the same database; nothing was \
-changed.
+Exit status: 0 in sync; 1 refused or failed, or a node has imported the source file and committed since; 2 usage; 5 \
+the files are not proved to be the same database; nothing was changed.
 Examples: packmaster replicate -s /srv/site.durus -d /backup/site.durus
           packmaster replicate -s /srv/site.durus -d /backup/site.durus -n durus@db1 --follow
           packmaster replicate -s node:db1:3972 -d /backup/site.durus --follow --archive s3://bucket/site

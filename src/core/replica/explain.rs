@@ -30,7 +30,14 @@ impl fmt::Display for CommonPrefix {
         match self.last_common_end {
             Some((_, Some(seq))) => write!(f, "They are the same up to seq {seq}")?,
             Some((offset, None)) => write!(f, "They are the same up to offset {offset}")?,
-            None => write!(f, "They have nothing in common at their beginning")?,
+            // After a pack, the source may have the same objects in other bytes.
+            None => {
+                return write!(
+                    f,
+                    "They have nothing in common at their beginning, so it is unknown whether the replica has \
+                     transactions that the source lacks"
+                );
+            }
         }
         match self.replica_only_tx_count {
             0 => Ok(()),
@@ -89,10 +96,10 @@ pub(super) fn find_common_prefix(
         Some(bytes) => ends.partition_point(|end| end.offset <= bytes),
         None => count_common_transactions(source, offer, &ends)?,
     };
-    let replica_only_tx_count = (ends.len() - common) as u64;
     let Some(last) = common.checked_sub(1).map(|last| &ends[last]) else {
-        return Ok(CommonPrefix { replica_only_tx_count, ..CommonPrefix::default() });
+        return Ok(CommonPrefix::default());
     };
+    let replica_only_tx_count = (ends.len() - common) as u64;
     let replica_has_all_of_source = !source_has_tx_at(source, offer, last.offset)?;
     let last_common_end = Some((last.offset, last.tip.map(|tip| tip.seq)));
     Ok(CommonPrefix { last_common_end, replica_only_tx_count, replica_has_all_of_source })

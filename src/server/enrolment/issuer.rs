@@ -13,6 +13,7 @@ use data_encoding::HEXLOWER;
 use packmaster_core::admin::model::{NodeStatus, Status};
 use packmaster_core::admin::render::shell::quoted;
 use packmaster_core::admin::status::authority::AuthorityStatus;
+use packmaster_core::control::MEMBERS_MAX;
 use packmaster_proto::entry::{self, Invite, Redeem, Reply, Token};
 use serde::{Deserialize, Serialize};
 
@@ -92,6 +93,21 @@ pub(crate) fn next_unused_name(
     let prefix = if certified_role(role) == Role::Node { "n".to_owned() } else { role_name(role) };
     let free = |name: String| ledger.first_unused_name(once(name), status, unix_time_s());
     (1..).find_map(|nth| free(free(format!("{prefix}{nth}"))? + suffix)).unwrap_or_default()
+}
+
+/// An invitation with the name of a member is for that member's new disk.
+fn refuse_member_beyond_limit(name: &str, status: &Status) -> Result<()> {
+    let is_member = |node: &NodeStatus| {
+        let certified =
+            node.certificate.as_ref().and_then(|certificate| certificate.name.as_deref());
+        node.name == name || certified == Some(name)
+    };
+    if status.nodes.len() < MEMBERS_MAX || status.nodes.iter().any(is_member) {
+        return Ok(());
+    }
+    refuse(format!(
+        "the cluster has {MEMBERS_MAX} members, which is the limit. First remove one: packmaster ctl member remove NAME"
+    ))
 }
 
 pub(crate) fn member_named_by_cert<'a>(
@@ -240,6 +256,7 @@ impl Issuer {
             if is_node {
                 packmaster_core::control::check_name(&name)
                     .map_err(|why| EnrolmentError::Refused(why.to_string()))?;
+                refuse_member_beyond_limit(&name, status)?;
             }
             let invitation = Invitation {
                 name,
@@ -504,4 +521,21 @@ impl Issuer {
 
 fn trust_bundle_reply(bundle: &TrustBundle) -> Reply {
     Reply { authorities: bundle.roots_pem(), lists: bundle.crls_pem(), ..Reply::default() }
+}
+
+#[cfg(test)]
+mod tests {
+    use packmaster_core::admin::{status, testing};
+
+    use super::*;
+
+    #[test]
+    fn a_full_cluster_invites_only_the_new_disks_of_its_members() {
+        let mut status = status::status(&testing::view(1));
+        status.nodes.resize(MEMBERS_MAX - 1, status.nodes[1].clone());
+        assert!(refuse_member_beyond_limit("n9", &status).is_ok());
+        status.nodes.push(status.nodes[1].clone());
+        assert!(refuse_member_beyond_limit("n9", &status).is_err());
+        assert!(refuse_member_beyond_limit("n2", &status).is_ok());
+    }
 }

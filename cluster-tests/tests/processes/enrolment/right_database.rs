@@ -334,3 +334,27 @@ fn a_directory_that_appears_under_an_empty_node_is_left_as_it_is() {
     );
     assert_eq!(hosts.type_in(0, &format!("cd site.packmaster; {sums}")), before);
 }
+
+#[test]
+fn replicate_fails_once_a_node_has_committed_in_place_of_its_source() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    hosts.type_in(0, &set("shop.durus", "'stock'"));
+    hosts.type_in(
+        0,
+        "printf '#!/bin/sh\\nfor last; do :; done; exec sh -c \"$last\"' >ssh; chmod +x ssh",
+    );
+    let lines = ["-d here.durus", "-d there.durus -n db1 --ssh ./ssh"]
+        .map(|rest| format!("packmaster replicate -s shop.durus {rest}"));
+    let node = start(&mut hosts, 0, "packmaster serve --file shop.durus");
+    lines.iter().for_each(|line| _ = hosts.type_in(0, line));
+    hosts.type_in(0, &set("2972", "'order'"));
+    hosts.refuses(0, &format!("{} --follow", lines[0]), "no longer the database");
+    hosts.refuses(0, &lines[1], "no longer the database");
+    let printed = hosts.refuses(0, &lines[0], "no longer the database");
+    let source = after(&printed, "replicate it with ").split_once(". To copy").unwrap().0;
+    hosts.type_in(0, &format!("packmaster replicate {source} -d here.durus"));
+    assert_eq!(hosts.type_in(0, &get("here.durus")), "order");
+
+    hosts.refuses(0, "packmaster status >/dev/full", "No space left");
+    node.stop();
+}

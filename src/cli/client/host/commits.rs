@@ -146,7 +146,7 @@ fn visit_transactions(
 }
 
 /// The newest transactions of a directory, as far as a few short reads show them.
-pub(super) struct FileEnds {
+pub(crate) struct FileEnds {
     files: Vec<DataFile>,
     /// The offset and the chain after each transaction, back to the last one that has changed the data.
     unchanged: Vec<(u64, Chain)>,
@@ -184,6 +184,11 @@ impl FileEnds {
 
     pub fn last_change_us(&self) -> Option<u64> {
         self.last_change_us
+    }
+
+    /// Whether the last change ends after this offset of its file. False also if that is unknown.
+    pub fn has_change_after(&self, offset: u64) -> bool {
+        self.last_change_us.is_some() && self.unchanged.last().is_some_and(|(end, _)| *end > offset)
     }
 
     /// False also if that is unknown.

@@ -10,7 +10,7 @@ use packmaster_server::config::OutputFormat;
 use packmaster_server::errln;
 use packmaster_server::own_command::partition_arguments;
 use packmaster_server::proxy::local_proxies;
-use packmaster_server::terminal::EscapingWriter;
+use packmaster_server::terminal::{EscapingWriter, note_output_error};
 
 use crate::client::host::{self, Choice, Purpose};
 use crate::client::{Client, Failure, decode_status};
@@ -96,9 +96,9 @@ pub(in crate::ctl) fn run(
     if output == OutputFormat::Json {
         return Ok(CtlOutput { json, ..CtlOutput::empty() });
     }
-    // The text is not escaped: it has colour codes, and no control characters from untrusted sources. Standard output
-    // may be closed, so errors are ignored.
-    let _ = std::io::stdout().write_all(status_text(&status, args.all).as_bytes());
+    // The text is not escaped: it has colour codes, and no control characters from untrusted sources.
+    let _ =
+        note_output_error(std::io::stdout().write_all(status_text(&status, args.all).as_bytes()));
     Ok(CtlOutput::empty())
 }
 

@@ -174,7 +174,14 @@ impl ReplicaUpdateLoop {
             errln!("packmaster replicate: {remark}");
         }
         let provenance = locked(&source).provenance();
-        self.on_round_succeeded(&round?, provenance, current);
+        let report = round?;
+        self.on_round_succeeded(&report, provenance, current);
+        // A file that still grows is in use.
+        if report.way == UpdateMethod::InStep
+            && let Some(notice) = locked(&source).obsolete_notice()
+        {
+            return Err(ReplicaError::Refused(notice));
+        }
         self.continue_scrub(&source)?;
         sleep(ROUND_INTERVAL_MIN.saturating_sub(current.instant.elapsed()));
         if !self.is_stop_requested() && locked(&source).wait(SOURCE_POLL_INTERVAL_MAX).is_err() {

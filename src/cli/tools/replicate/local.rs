@@ -119,6 +119,10 @@ impl Source for LocalFileSource {
         Ok(offers)
     }
 
+    fn obsolete_notice(&self) -> Option<String> {
+        super::imported::obsolete_notice(&self.path)
+    }
+
     fn read(&mut self, file: u32, offset: u64, buf: &mut [u8], _upto: u64) -> Result<()> {
         let (path, file) = self.opened_file_with_id(file)?;
         file.read_exact_at(buf, offset).map_err(|error| source_error_from_io(path, &error))

@@ -59,6 +59,12 @@ pub(super) fn replicate_once(
             format!("{source} is older than the replica: it lacks the replica's last transactions");
         return Err(ReplicaError::Diverged(why).into());
     }
+    let obsolete =
+        locked(&source).obsolete_notice().filter(|_| args.at.requested_moment().is_none());
+    if let Some(notice) = obsolete {
+        archiver.into_iter().for_each(|archiver| archive_after_source_loss(&mut replica, archiver));
+        return Err(ReplicaError::Refused(notice).into());
+    }
     print_round(args, &report, locked(&source).provenance().as_ref(), current.instant.elapsed());
     archiver.map_or(Ok(()), |archiver| update_archive(&source, &mut replica, archiver, current))
 }

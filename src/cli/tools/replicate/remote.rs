@@ -118,6 +118,8 @@ pub struct RemoteSource {
     /// The node should offer all the data that it has, without asking a majority.
     pub allow_stale: bool,
     last_listing_provenance: Option<Provenance>,
+    /// What `packmaster source` has said about its file with the last listing.
+    obsolete_notice: Option<String>,
 }
 
 fn greeting_error(address: &str, error: client::GreetingError) -> SourceError {
@@ -180,6 +182,7 @@ impl RemoteSource {
             buffered_reply_data: Bytes::new(),
             allow_stale: false,
             last_listing_provenance: None,
+            obsolete_notice: None,
         }
     }
 
@@ -308,12 +311,18 @@ impl Source for RemoteSource {
         let list = ListFiles { allow_stale: self.allow_stale, ..ListFiles::default() };
         let reply = self.request_and_wait(Verb::ListFiles(list))?;
         self.last_listing_provenance = reply.provenance.map(Provenance::from);
+        let is_of_file = matches!(self.transport, Transport::Ssh(_));
+        self.obsolete_notice = Some(reply.message).filter(|text| is_of_file && !text.is_empty());
         let offer = |OfferedFile { id, name, identity, len }| FileOffer { id, name, identity, len };
         Ok(reply.files.into_iter().map(offer).collect())
     }
 
     fn provenance(&self) -> Option<Provenance> {
         self.last_listing_provenance.clone()
+    }
+
+    fn obsolete_notice(&self) -> Option<String> {
+        self.obsolete_notice.clone()
     }
 
     fn read(&mut self, file: u32, offset: u64, mut buf: &mut [u8], upto: u64) -> Result<()> {

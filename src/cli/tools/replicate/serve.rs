@@ -65,6 +65,7 @@ fn reply_to(source: &mut dyn Source, request: AdminRequest) -> Result<AdminReply
             let offer =
                 |FileOffer { id, name, identity, len }| OfferedFile { id, name, identity, len };
             reply.files = source.files()?.into_iter().map(offer).collect();
+            reply.message = source.obsolete_notice().unwrap_or_default();
         }
         Some(Verb::ReadFile(ReadFile { file, offset, len, .. })) => {
             let mut bytes = vec![0; len.min(READ_REQUEST_BYTES) as usize];
