@@ -10,6 +10,7 @@ pub mod full_archive;
 pub mod lost_archive;
 pub mod own_archive;
 pub mod picky_s3;
+pub mod plans;
 pub mod readers;
 pub mod replicate;
 pub mod restore;

@@ -103,7 +103,13 @@ fn list_commits(client: &Client, since_us: u64) -> Result<CtlOutput, Failure> {
             "{left_out} older commits are not shown; `packmaster shelf log` lists all commits of a file"
         );
     }
-    Ok(CtlOutput { text, json: json!({"commits": rows, "left_out": left_out}), exit_code: 0 })
+    if commits.is_incomplete {
+        errln!(
+            "there may be more commits since that time: the nodes no longer have all older files"
+        );
+    }
+    let json = json!({"commits": rows, "left_out": left_out, "may_be_more": commits.is_incomplete});
+    Ok(CtlOutput { text, json, exit_code: 0 })
 }
 
 /// Prints `new`, and then all decisions after `last_number`.

@@ -3,6 +3,7 @@
 //! A node finds the state in its files and reports what would change (`plan`). A file that no node has is first
 //! uploaded to a node. Then the request goes to the Raft leader, and the rest runs as a pack.
 
+mod discarded;
 mod interrupt;
 mod pipe;
 pub(in crate::ctl) mod plan;

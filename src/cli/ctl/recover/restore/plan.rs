@@ -23,6 +23,7 @@ use packmaster_server::false_times;
 use packmaster_server::node::admin::restore::plan::RestorePreview;
 use serde_json::{Value, json};
 
+use super::discarded::DiscardedCommits;
 use super::interrupt::InterruptGuard;
 use super::warnings;
 use crate::client::{Client, Failure, refused, require_success};
@@ -35,6 +36,7 @@ const NODE_PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// A restore that is planned but not yet requested, with what the user is shown about it.
 pub(super) struct PreparedRestore {
     preview: RestorePreview,
+    discarded: DiscardedCommits,
     pub target_description: String,
     /// The options that name this very state, also later.
     pub state_options: Vec<String>,
@@ -153,7 +155,10 @@ impl PreparedRestore {
     }
 
     fn new(preview: RestorePreview, last: Option<TransactionRef>, what: String) -> PreparedRestore {
+        let commits = preview.discarded_commits.as_ref();
         PreparedRestore {
+            discarded: commits
+                .map_or(DiscardedCommits::Unknown, DiscardedCommits::since_known_state),
             preview,
             target_description: what,
             state_options: Vec::from_iter(last.map(|last| format!("--at-seq {}", last.seq))),
@@ -203,7 +208,7 @@ impl PreparedRestore {
         let id = fastrand::u64(1..);
         interrupt.lock_pending_cleanup().uploaded_file = Some((node.clone(), id));
         upload_file(&node, id, path, reached.end, interrupt)?;
-        let mut plan = request_preview(&node, State::Upload(id))?;
+        let plan = request_preview(&node, State::Upload(id))?;
         let listed =
             node.look(Verb::ListFiles(ListFiles { allow_stale: true, ..ListFiles::default() }))?;
         let cluster = Provenance::from(listed.provenance.unwrap_or_default());
@@ -213,12 +218,14 @@ impl PreparedRestore {
         let owner = archive.and_then(|archive| warnings::other_cluster(archive, &cluster));
         let owner = owner.or(is_foreign
             .then(|| "another cluster, or of this one before a rescue or a loss".to_owned()));
+        let mut restore = PreparedRestore::new(plan, last, what);
         if let Some(since_us) = owner.as_ref().map(|_| 0).or(last.map(|last| last.time_us)) {
             // The transactions of a damaged file cannot be counted.
             let commits = request_preview(&node, State::CommitsSinceWallUs(since_us));
-            plan.discarded_commits = commits.ok().and_then(|plan| plan.discarded_commits);
+            if let Some(commits) = commits.ok().and_then(|plan| plan.discarded_commits) {
+                restore.discarded = DiscardedCommits::since_file(&commits, owner.is_some());
+            }
         }
-        let restore = PreparedRestore::new(plan, last, what);
         Ok(PreparedRestore { upload_id: Some(id), foreign_cluster: owner, ..restore })
     }
 
@@ -234,7 +241,8 @@ impl PreparedRestore {
             format!("The present file is damaged ({why}), so not all changes may be listed.")
         });
         let dangling = warnings::dangling_refs_warning(&self.preview);
-        self.warnings.extend([owner, damage, dangling].into_iter().flatten());
+        self.warnings
+            .extend([owner, damage, dangling, self.discarded.warning()].into_iter().flatten());
         self.warnings.extend(warnings::disk_space_warnings(&self.preview, status));
     }
 
@@ -277,23 +285,11 @@ impl PreparedRestore {
             "The present state, seq {}, would be replaced by {}.\n",
             self.preview.present_seq, self.target_description
         );
-        let discarded = self.preview.discarded_commits.as_ref();
-        text += &match discarded.map(|commits| (commits.count, commits.first.zip(commits.last))) {
-            Some((count, Some((first, last)))) => {
-                let [first, last] = [first, last].map(words::point);
-                format!("Commits discarded: {count}, from {first} to {last}.")
-            }
-            Some(_) => "No commit of the present state is discarded.".to_owned(),
-            None if self.is_present_file_damaged => {
-                "It is unknown which commits are discarded.".to_owned()
-            }
-            None => "The file has no hash chain, so it is unknown which commits are discarded."
-                .to_owned(),
-        };
+        text += &self.discarded.sentence();
         let has_warning = self.foreign_cluster.is_some() || self.is_present_file_damaged;
         if self.upload_id.is_some() && !has_warning {
-            text += "\nNo node has that state: it is older than their files, or from another database. More commits \
-                may be discarded.";
+            text +=
+                "\nNo node has that state: it is older than their files, or from another database.";
         }
         text += &self.class_changes_table();
         text.extend(self.warnings.iter().map(|warning| format!("\nwarning: {warning}")));
@@ -315,16 +311,17 @@ impl PreparedRestore {
 
     pub fn preview_json(&self) -> Value {
         let state = self.preview.target_state.as_ref();
-        let commits = self.preview.discarded_commits.as_ref();
+        let (first, last) = self.discarded.first_and_last().unzip();
         let time = |point: Option<TransactionRef>| point.and_then(|point| rfc3339(point.time_us));
         json!({
             "outcome": "done",
             "seq": state.map(|state| state.last_tx.seq),
             "time": time(state.map(|state| state.last_tx)),
             "present_seq": self.preview.present_seq,
-            "commits_given_up": commits.map(|commits| commits.count),
-            "given_up_from": time(commits.and_then(|commits| commits.first)),
-            "given_up_to": time(commits.and_then(|commits| commits.last)),
+            "commits_given_up": self.discarded.count(),
+            "commits_given_up_is": self.discarded.accuracy(),
+            "given_up_from": time(first),
+            "given_up_to": time(last),
             "classes": self.preview.changes_by_class,
             "changes_nothing": self.has_no_effect(),
             "warnings": self.warnings,

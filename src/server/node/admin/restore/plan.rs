@@ -87,6 +87,12 @@ pub struct CommitRangeSummary {
     pub last: Option<TransactionRef>,
     /// The newest commits, if a list was requested.
     pub listed: VecDeque<ListedCommit>,
+    /// The node's files do not cover the whole range, so there may be more commits. 0.7.0 does not send this.
+    #[serde(default)]
+    pub is_incomplete: bool,
+    /// How many of the commits the present state is known to descend from. 0.7.0 does not send this.
+    #[serde(default)]
+    pub in_present_state: Option<u64>,
 }
 
 /// One commit in a list: its seq and time, and the number and classes of its objects.
@@ -279,12 +285,31 @@ fn summarize_commits_after(
         })
     };
     let newest_first = &files.files_newest_first;
+    if let Some(oldest) = newest_first[newest_first.len() - 1].first_state_tx()? {
+        let leads_further_back = restores.0.iter().any(|(_, restored)| *restored < oldest.seq);
+        commits.is_incomplete = after.is_before(&oldest) && (state.is_none() || leads_further_back);
+    }
+    let mut in_present_state = 0;
+    let mut covered_up_to = None;
     for (nth, file) in newest_first.iter().enumerate().rev() {
+        let first = file.first_state_tx()?.map_or(Seq(0), |first| first.seq);
+        let is_gap = |last: Seq| {
+            first > last.next() || newest_first[nth + 1].generation.next() != file.generation
+        };
+        if covered_up_to.take().is_some_and(is_gap) {
+            // A restore in the missing files may have discarded the earlier commits.
+            commits.is_incomplete = true;
+            in_present_state = 0;
+        }
         let is_covered = nth > 0
             && newest_first[nth - 1].first_state_tx()?.is_none_or(|first| !after.is_before(&first));
-        let end = if nth == 0 || is_covered { None } else { files.committed_end_of(file)? };
-        let end = end.map(|(end, _)| end).or((nth == 0).then_some(file.len));
-        let Some(end) = end else { continue };
+        let end = match nth {
+            0 => Some((file.len, Seq(0))),
+            _ if is_covered => continue,
+            _ => files.committed_end_of(file)?,
+        };
+        covered_up_to = Some(end.map_or(Seq(0), |(_, last)| last));
+        let Some((end, _)) = end else { continue };
         Scan::up_to(file.file.clone(), end).skipping_base().believing().finish(&mut |found| {
             let ScanItem::Chained { bytes, records, meta, .. } = found else { return };
             if records.is_empty()
@@ -296,6 +321,7 @@ fn summarize_commits_after(
             }
             let at = TransactionRef { seq: meta.seq.0, time_us: meta.time_us };
             commits.count += 1;
+            in_present_state += u64::from(!restores.is_commit_discarded(meta.seq));
             commits.first.get_or_insert(at);
             commits.last = Some(at);
             if state.is_none() {
@@ -314,7 +340,7 @@ fn summarize_commits_after(
             }
         })?;
     }
-    Ok(commits)
+    Ok(CommitRangeSummary { in_present_state: Some(in_present_state), ..commits })
 }
 
 #[cfg(test)]
