@@ -5,6 +5,7 @@
 //! messages to standard error. A command that changes something is never sent twice. If its answer does not arrive, ctl
 //! reports that the outcome is unknown.
 
+mod database;
 mod hosts;
 mod observe;
 mod operate;
@@ -188,10 +189,13 @@ pub fn run(args: Args) -> ExitCode {
         Verb::Salvage(args) => args.dir.is_some(),
         _ => false,
     };
-    let client = if has_own_places && options.has_no_node_address() {
-        options.build_client_for(Vec::new())
-    } else {
-        options.build_client()
+    let client = match &verb {
+        _ if has_own_places && options.has_no_node_address() => {
+            options.build_client_for(Vec::new())
+        }
+        Verb::Restore(args) => options.build_client_without_guess(args.cluster.digits()),
+        Verb::Undo(args) => options.build_client_without_guess(args.cluster.digits()),
+        _ => options.build_client(),
     };
     let is_check = matches!(&verb, Verb::Status(args) if args.check);
     let client = match client {
@@ -218,8 +222,8 @@ pub fn run(args: Args) -> ExitCode {
         Verb::Support(args) => support::run(&client, &args, output),
         Verb::Backup(args) => backup::run(&client, &args, output),
         Verb::At(args) => backup::serve_past_state(&client, &args),
-        Verb::Undo(args) => undo::run(&client, &args),
-        Verb::Restore(args) => restore::run(&client, &args),
+        Verb::Undo(args) => undo::run(&client, &args, &options),
+        Verb::Restore(args) => restore::run(&client, &args, &options),
         Verb::Copy(verb) => copy::run(&client, &verb, options.data.as_deref()),
         Verb::Orphans(verb) => orphans::run(&client, &verb),
         Verb::Member(verb) => member::run(&client, &verb, options.tls.directory()),

@@ -1,7 +1,8 @@
 //! Finds the node or proxy that a command means. `inventory` lists what the host has, `kinship` groups that into
-//! clusters, and `choice` has the rules. `twins` advises on directories of one node, by their `commits`.
-//! This file turns a choice into addresses, a directory, or an error.
+//! clusters, and `choice` has the rules, which `certain` narrows. `twins` advises on directories of one node, by their
+//! `commits`. This file turns a choice into addresses, a directory, or an error.
 
+mod certain;
 mod choice;
 mod commits;
 mod inventory;
@@ -22,6 +23,7 @@ use packmaster_server::node::datadir::markers::original_behind_link;
 use packmaster_server::runtime::systemd::StatusKind::{self, CannotStart, Running};
 use packmaster_server::system::is_same_file;
 
+pub(crate) use self::certain::{addresses_without_guess, refuse_other_database_here};
 use self::choice::Choice::{DefaultPorts, Found, Nothing, Several};
 pub(crate) use self::choice::{Choice, Purpose, choose};
 pub(crate) use self::commits::{Evidence, FileEnds, has_all_commits};
@@ -70,12 +72,22 @@ pub(crate) fn cluster_addresses(named: &[PathBuf]) -> Result<Vec<String>> {
             .collect()),
         Several(nodes) => bail!(
             "this host has nodes of several clusters. Run the command in the directory of one node, or add:{}",
-            list(&nodes, |node| match &node.home {
-                Some(home) => Some(format!("--data {}", quoted(&home.path().to_string_lossy()))),
-                None => Some(format!("--node {}", quoted(node.socket.as_ref()?))),
-            })
+            list(&nodes, data_or_node_option)
         ),
     }
+}
+
+fn data_or_node_option(node: &Entry) -> Option<String> {
+    match &node.home {
+        Some(home) => Some(format!("--data {}", quoted(&home.path().to_string_lossy()))),
+        None => Some(format!("--node {}", quoted(node.socket.as_ref()?))),
+    }
+}
+
+/// The directory of the node of this host that listens at one of these addresses.
+pub(crate) fn directory_at(addresses: &[String], named: &[PathBuf]) -> Option<EnrolmentDirectory> {
+    let is_there = |entry: &Entry| entry.address().is_some_and(|own| addresses.contains(&own));
+    inventory(named).into_iter().find(is_there)?.home
 }
 
 /// Whether the command is beside nodes that are configured by hand, and the cluster at `port` has none of them.

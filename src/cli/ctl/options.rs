@@ -14,6 +14,9 @@ use packmaster_server::security::{PemFilePaths, TlsOption};
 
 use crate::client::{Client, host, is_unix_socket};
 
+/// The arguments that name a database.
+pub(super) const NAMING_OPTIONS: [&str; 4] = ["--node", "--nodes", "--config", "--data"];
+
 #[derive(Debug, clap::Args)]
 pub(super) struct Options {
     /// Peer addresses of nodes, which are tried one after the other, or the path of a node's socket on this host
@@ -42,6 +45,18 @@ pub(super) struct Options {
 impl Options {
     pub fn build_client(&self) -> anyhow::Result<Client> {
         self.build_client_for(self.resolve_node_addresses()?)
+    }
+
+    /// For a command that discards data, and so must not guess its database.
+    pub fn build_client_without_guess(&self, cluster_id: Option<&str>) -> anyhow::Result<Client> {
+        if self.data.is_none() && self.has_no_node_address() {
+            return self.build_client_for(host::addresses_without_guess(cluster_id)?);
+        }
+        self.build_client()
+    }
+
+    pub fn is_named_only_by_variable(&self) -> bool {
+        !self.has_no_node_address() && partition_arguments(&NAMING_OPTIONS).0.is_empty()
     }
 
     pub fn build_client_for(&self, node_addresses: Vec<String>) -> anyhow::Result<Client> {
@@ -81,13 +96,6 @@ impl Options {
         };
         if given.is_empty() { host::cluster_addresses(&[]) } else { Ok(given) }
     }
-}
-
-/// Adds this command's `--data` to the commands in `text`, which would otherwise mean the working directory's database.
-pub(super) fn with_own_data_option(text: &str) -> String {
-    let option =
-        String::from_iter(partition_arguments(&["--data"]).0.into_iter().map(|word| word + " "));
-    text.replace(" ctl ", &format!(" ctl {option}"))
 }
 
 /// Validates a list of addresses. It may be empty, since PACKMASTER_NODES may be set but empty.

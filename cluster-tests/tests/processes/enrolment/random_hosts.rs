@@ -7,20 +7,28 @@ use packmaster_sim::rng::Rng;
 use std::process::Command;
 
 use super::hosts::{Hosts, Terminal};
-use super::right_database::{get, set, start};
+use super::right_database::{after, get, set, start};
 
 const SITES_MAX: usize = 4;
+
+/// Runs the lines with a /run of this host's own, which has the socket of the package's service.
+fn with_own_run(lines: &str) -> String {
+    format!("unshare --mount sh -ec 'mount --bind run /run; {lines}'")
+}
 
 struct Site {
     directory: String,
     port: usize,
     node: Option<Terminal>,
+    is_in_container: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Copy,
     Start,
+    /// With the variable by which systemd gives the package's service its socket.
+    StartAsService,
     /// The container shares the network, and has the site at the path of the host's first site.
     StartInContainer,
     Stop,
@@ -36,7 +44,7 @@ impl RandomHost {
     fn possible_steps(&self, index: usize) -> Vec<Step> {
         let mut steps = match (&self.sites[index].node, index) {
             (Some(_), _) => vec![Step::Stop],
-            (None, 0) => vec![Step::Start],
+            (None, 0) => vec![Step::Start, Step::StartAsService],
             (None, _) => vec![Step::Start, Step::StartInContainer, Step::Move],
         };
         steps.extend((self.sites.len() < SITES_MAX).then_some(Step::Copy));
@@ -52,10 +60,21 @@ impl RandomHost {
                 let number = self.sites.len();
                 let copy = format!("site{number}");
                 self.hosts.copy_while_running(0, &directory, &copy);
-                self.sites.push(Site { directory: copy, port: 2972 + 30 * number, node: None });
+                self.sites.push(Site {
+                    directory: copy,
+                    port: 2972 + 30 * number,
+                    node: None,
+                    is_in_container: false,
+                });
             }
             Step::Start => self.start(index, &format!("env -C {directory} {serve}")),
+            Step::StartAsService => {
+                let lines =
+                    format!("cd {directory}; RUNTIME_DIRECTORY=/run/packmaster exec {serve}");
+                self.start(index, &with_own_run(&lines));
+            }
             Step::StartInContainer => {
+                self.sites[index].is_in_container = true;
                 let lines = format!("mount --bind {directory} site0; cd site0; exec {serve}");
                 self.start(
                     index,
@@ -65,6 +84,7 @@ impl RandomHost {
             Step::Stop => {
                 self.hosts.type_in(0, &format!("cd {directory}; packmaster serve --stop"));
                 self.sites[index].node.take().unwrap().wait_ended();
+                self.sites[index].is_in_container = false;
             }
             Step::Move => {
                 self.hosts.type_in(0, &format!("mv {directory} {directory}-moved"));
@@ -81,7 +101,7 @@ impl RandomHost {
     }
 
     fn check_commands(&mut self, rng: &mut Rng) {
-        for Site { directory, port, node } in &self.sites {
+        for Site { directory, port, node, .. } in &self.sites {
             let (place, option) = match rng.index(3) {
                 0 => (directory.clone(), String::new()),
                 1 => (format!("{directory}/shop.packmaster/tls"), String::new()),
@@ -103,6 +123,33 @@ impl RandomHost {
         }
         assert!(self.sites.iter_mut().flat_map(|site| &mut site.node).all(Terminal::is_running));
     }
+
+    /// A restore refuses, or its plan names the only database that can be meant.
+    fn check_restores(&self, rng: &mut Rng) {
+        let running = Vec::from_iter(self.sites.iter().filter(|site| site.node.is_some()));
+        let peer = |site: &Site| format!("127.0.0.1:{}", site.port + 1000);
+        let plan = |prefix: &str| {
+            let line = format!("{prefix} packmaster ctl restore --at-time 0s --dry-run 2>&1");
+            self.hosts.attempt(0, &with_own_run(&line))
+        };
+        if running.iter().filter(|site| !site.is_in_container).count() > 1 {
+            let printed = plan("").expect_err("nothing names a database");
+            assert!(printed.contains("several clusters"), "{printed}");
+        }
+        if running.is_empty() {
+            return;
+        }
+        let (named, here) =
+            (running[rng.index(running.len())], &self.sites[rng.index(self.sites.len())]);
+        let planned = plan(&format!("cd {}; PACKMASTER_NODES={}", here.directory, peer(named)));
+        if named.port == here.port {
+            let planned = planned.unwrap();
+            assert!(after(&planned, "Database: ").ends_with(&peer(named)), "{planned}");
+        } else {
+            let printed = planned.expect_err("the variable and the directory differ");
+            assert!(printed.contains("this directory holds another"), "{printed}");
+        }
+    }
 }
 
 /// An odd seed begins with an imported file, and an even one with an empty database.
@@ -113,21 +160,27 @@ fn run(seed: u64, step_count: usize) {
 
 fn run_on(hosts: Hosts, seed: u64, step_count: usize) -> Hosts {
     println!("seed {seed}");
-    hosts.type_in(0, "mkdir site0");
+    hosts.type_in(0, "mkdir -p site0 run/packmaster");
     if seed % 2 == 1 {
         hosts.type_in(0, &set("site0/shop.durus", "'stock'"));
     }
     let mut host = RandomHost {
-        sites: vec![Site { directory: "site0".into(), port: 2972, node: None }],
+        sites: vec![Site {
+            directory: "site0".into(),
+            port: 2972,
+            node: None,
+            is_in_container: false,
+        }],
         hosts,
     };
-    host.take(Step::Start, 0);
+    host.take(Step::StartAsService, 0);
     let mut rng = Rng::new(seed);
     for _ in 0..step_count {
         let index = rng.index(host.sites.len());
         let steps = host.possible_steps(index);
         host.take(steps[rng.index(steps.len())], index);
         host.check_commands(&mut rng);
+        host.check_restores(&mut rng);
     }
     host.hosts
 }

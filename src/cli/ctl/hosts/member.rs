@@ -202,6 +202,14 @@ pub(in crate::ctl) fn run(
     verb: &Verb,
     certificate: Option<&Path>,
 ) -> Result<CtlOutput, Failure> {
+    if let Verb::Add(AddArgs { common, .. })
+    | Verb::Set(SetArgs { common, .. })
+    | Verb::Remove(RemoveMemberArgs { common, .. })
+    | Verb::Replace(ReplaceArgs { common, .. }) = verb
+        && common.dry_run
+    {
+        crate::ctl::database::print_heading(client)?;
+    }
     match verb {
         Verb::List => list_members(client),
         Verb::Add(AddArgs { common, peer, role }) => {

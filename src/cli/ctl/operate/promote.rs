@@ -39,6 +39,9 @@ pub struct Args {
 }
 
 pub(in crate::ctl) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
+    if args.dry_run {
+        crate::ctl::database::print_heading(client)?;
+    }
     if let Some(verb) = args.when.to_request(&args.node, args.dry_run, &args.reason) {
         return client.change(verb).map(success_output);
     }

@@ -13,7 +13,6 @@ use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use packmaster_core::admin::model::Status;
 use packmaster_core::admin::render;
 use packmaster_core::control::DecisionKind;
 use packmaster_core::next_step;
@@ -26,7 +25,8 @@ use packmaster_server::errln;
 use self::interrupt::InterruptGuard;
 use self::plan::PreparedRestore;
 use crate::client::{Client, Failure, refused};
-use crate::ctl::options::with_own_data_option;
+use crate::ctl::database::{ClusterIdArg, Database};
+use crate::ctl::options::Options;
 use crate::ctl::{CtlOutput, POLL_INTERVAL, success_output};
 use crate::tools::archive::{FolderUpToPiece, RestorePoint, SecretKeyFileArg};
 use crate::tools::from_archive::{STATE_OPTIONS, restore_archive_to_file};
@@ -76,23 +76,19 @@ pub struct Args {
     /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
-    /// Refuse unless the cluster's id (`cluster_id` in `status --json`) begins with these digits
-    #[arg(long, value_name = "ID")]
-    cluster_id: Option<String>,
+    #[command(flatten)]
+    pub(in crate::ctl) cluster: ClusterIdArg,
     /// Restore nothing, but stop keeping the states from before earlier restores, to free their disk space
     #[arg(long, conflicts_with_all = ["at_seq", "at_time", "from", "standard_input", "dry_run"])]
     release: bool,
 }
 
-pub(in crate::ctl) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
-    let Status { cluster, cluster_id, .. } = client.status()?;
-    let cluster_id = cluster_id.unwrap_or_default();
-    if let Some(meant) = args.cluster_id.as_ref().filter(|meant| !cluster_id.starts_with(*meant)) {
-        return Err(refused(format!(
-            "nothing was restored: this command is for the cluster with the id {meant}, and has reached {cluster} with \
-             the id {cluster_id:.8}. Run it on a host of the right cluster, in the directory of its node"
-        )));
-    }
+pub(in crate::ctl) fn run(
+    client: &Client,
+    args: &Args,
+    options: &Options,
+) -> Result<CtlOutput, Failure> {
+    let database = Database::reach(client, options, &args.cluster)?;
     if args.release {
         // The request has no source, so an older node refuses it.
         let release = Restore { release: true, ..Restore::default() };
@@ -116,23 +112,23 @@ pub(in crate::ctl) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Fai
     planned.add_warnings(&status);
     let mut json = planned.preview_json();
     json["dry_run"] = args.dry_run.into();
+    json["database"] = database.to_json();
+    let heading = database.heading();
     if planned.has_no_effect() {
+        errln!("{heading}");
         let state = &planned.target_description;
         let text = format!("nothing to restore: the present state is the same as {state}");
         json["generation"] = status.generation.map(|current| current.number).into();
         json["message"] = text.clone().into();
         return Ok(CtlOutput { text, json, exit_code: 0 });
     }
+    let plan = format!("{heading}\n{}", planned.preview_text());
     if args.dry_run {
-        return Ok(CtlOutput { text: planned.preview_text(), json, exit_code: 0 });
+        return Ok(CtlOutput { text: plan, json, exit_code: 0 });
     }
-    errln!("{}", planned.preview_text());
+    errln!("{plan}");
     if !args.yes {
-        prompt_for_confirmation(
-            &planned,
-            &cluster_id,
-            from.is_some_and(|from| pipe::is_pipe(from)),
-        )?;
+        prompt_for_confirmation(&planned, &database, from.is_some_and(|from| pipe::is_pipe(from)))?;
     }
     let last_decision = client.status()?.decisions;
     interrupt.lock_pending_cleanup().command_prints_outcome = true;
@@ -140,11 +136,14 @@ pub(in crate::ctl) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Fai
     client.change(Verb::Restore(restore))?;
     let (text, generation) = wait_for_restore_end(client, last_decision, &interrupt)
         .map_err(|failure| planned.add_damage_advice(failure))?;
-    let text = with_own_data_option(&text);
+    // The text ends with the command that takes the restore back.
+    let text = format!("{text} {}", database.naming_options());
     json["generation"] = generation.into();
     json["message"] = text.clone().into();
-    let release = with_own_data_option("packmaster ctl restore --release");
-    errln!("The previous state is kept for a day. `{release}` frees its disk space earlier.");
+    errln!(
+        "The previous state is kept for a day. To free its disk space earlier:\n  packmaster ctl restore --release {}",
+        database.naming_options()
+    );
     Ok(CtlOutput { text, json, exit_code: 0 })
 }
 
@@ -186,20 +185,24 @@ fn plan_from_file_or_archive(
 
 fn prompt_for_confirmation(
     planned: &PreparedRestore,
-    cluster_id: &str,
+    database: &Database,
     is_from_pipe: bool,
 ) -> Result<(), Failure> {
     if !io::stdin().is_terminal() {
         let state =
             String::from_iter(planned.state_options.iter().flat_map(|option| [option, " "]));
         let replaced = [&STATE_OPTIONS[..], &["--cluster-id"]].concat();
-        let options = format!("{state}--cluster-id={cluster_id:.8} --yes");
+        let options = format!(
+            "{state}{}--cluster-id={:.8} --yes",
+            database.options_to_add(),
+            database.cluster_id
+        );
         let why = "nothing was restored, since there is no terminal to confirm on. To restore without confirmation";
         let why =
             format!("{why}{}", if is_from_pipe { ", give it the same input again" } else { "" });
         return Err(refused(next_step::run(own_command_replacing(&replaced, &options), why)));
     }
-    errln!("Restore this state? Type yes:");
+    errln!("{}\nRestore this state? Type yes:", database.heading());
     let mut answer = String::new();
     let is_yes =
         io::stdin().read_line(&mut answer).is_ok() && answer.trim().eq_ignore_ascii_case("yes");

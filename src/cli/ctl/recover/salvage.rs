@@ -70,6 +70,7 @@ pub(in crate::ctl) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Fai
 
 fn salvage_running_cluster(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     let mut members = MembersByReachability::discover_members(client)?;
+    crate::ctl::database::print_heading(client)?;
     members.examine_all_files()?;
     let chosen = members.choose_salvage_source()?.clone();
     let mut listing = SalvageLossPreview::from_report(&chosen.name, chosen.damage_report());
@@ -149,6 +150,7 @@ fn salvage_stopped_node(client: &Client, dir: &str, args: &Args) -> Result<CtlOu
             )));
         }
     }
+    errln!("Database: {}", Path::new(dir).canonicalize().map_err(refused)?.display());
     let finding = salvage::examine_damage(&disk, usize::MAX).map_err(refused)?;
     let mut listing = SalvageLossPreview::from_report(name, &finding.damage_report);
     if finding.damage_report.damage.is_empty() {

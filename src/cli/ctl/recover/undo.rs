@@ -16,6 +16,8 @@ use serde_json::json;
 use crate::client::durus::{CommitAnswer, DurusClient, LoadResponse, encode_commit_data};
 use crate::client::{Client, Failure, refused};
 use crate::ctl::CtlOutput;
+use crate::ctl::database::{ClusterIdArg, Database};
+use crate::ctl::options::Options;
 use crate::tools::error_text;
 
 /// Lists show at most this many lines, and only count the rest.
@@ -36,12 +38,17 @@ pub struct Args {
     /// Show what would be taken back, and change nothing
     #[arg(long)]
     dry_run: bool,
+    #[command(flatten)]
+    pub(in crate::ctl) cluster: ClusterIdArg,
 }
 
 pub(in crate::ctl) fn run(
     client: &Client,
-    &Args { seq, dry_run }: &Args,
+    args: &Args,
+    options: &Options,
 ) -> Result<CtlOutput, Failure> {
+    let Args { seq, dry_run, .. } = *args;
+    let database = Database::reach(client, options, &args.cluster)?;
     // A session is opened first, so that a missing permission is reported before the file is read.
     drop(client.open_durus_session()?);
     let mut undo =
@@ -78,7 +85,8 @@ pub(in crate::ctl) fn run(
         format!("oid {oid}, {}: {effect}", object.class())
     };
     let text = format!(
-        "seq {seq} of {} {done} taken back:{}",
+        "{}\nseq {seq} of {} {done} taken back:{}",
+        database.heading(),
         time.as_deref().unwrap_or("an unknown time"),
         format_truncated_list(undo.objects.iter().map(line))
     );
@@ -87,7 +95,7 @@ pub(in crate::ctl) fn run(
     });
     let json = json!({
         "outcome": "done", "dry_run": dry_run, "seq": seq, "time": time,
-        "objects": Vec::from_iter(objects), "later_transactions": later
+        "objects": Vec::from_iter(objects), "later_transactions": later, "database": database.to_json()
     });
     Ok(CtlOutput { text, json, exit_code: 0 })
 }
