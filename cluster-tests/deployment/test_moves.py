@@ -215,7 +215,7 @@ def move_members_and_the_proxy(lan):
         wait_for('three voters', lambda: status(db1, '/srv').get('survives_failures') == 1)
         name = status(db2, '/srv')['answered_by']
         site.move(way)
-        must(db1, f'packmaster ctl member remove {name} --wait')
+        must(db1, f"packmaster ctl member remove {name} --wait --force --reason 'the next row'")
     step('the proxy: mv')
     must(app, f'systemctl stop packmaster-proxy.socket packmaster-proxy; mv /var/lib/packmaster-proxy {NEW}')
     must(app, advice_in(shell(app, 'packmaster status')[1]))

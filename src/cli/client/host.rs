@@ -30,7 +30,7 @@ pub(crate) use self::commits::{Evidence, FileEnds, has_all_commits};
 pub(crate) use self::inventory::{
     Distance, Entry, Standing, State, inventory, processes_and_services,
 };
-pub(crate) use self::twins::describe_stopped;
+pub(crate) use self::twins::{describe_stopped, newer_twin_warning};
 use super::units::SystemdUnit;
 use super::{Client, process};
 

@@ -103,7 +103,11 @@ fn claim_to_start(home: &EnrolmentDirectory, as_service: bool) -> Result<Option<
 fn settle(home: &EnrolmentDirectory) -> Result<()> {
     let may_be_copy = copy::former_place(home).is_some() || copy::awaits_answer(home);
     let in_use = if may_be_copy { host::directories_in_use() } else { Vec::new() };
-    Ok(copy::settle(home, &in_use)?)
+    copy::settle(home, &in_use)?;
+    if let Some(warning) = host::newer_twin_warning(home) {
+        packmaster_server::errln!("warning: {warning}");
+    }
+    Ok(())
 }
 
 /// Refuses a start that would harm this directory's service or owner, or a directory unfit for a service. Changes

@@ -69,11 +69,17 @@ fn the_status_advises_the_twin_that_has_the_commits_of_the_other() {
         assert!(printed.lines().next().unwrap().contains("is missing"), "{printed}");
         hosts.type_in(0, "mv unmounted large");
 
-        let other = start(&mut hosts, 0, "packmaster join --data site/shop.packmaster*");
+        let other = start(
+            &mut hosts,
+            0,
+            "env -C site packmaster join --data \"$(cd site; echo shop.packmaster*)\"",
+        );
+        other.wait_for_text("and later ones");
         hosts.type_in(0, &set("2972", "'other'"));
         other.stop();
         let printed = hosts.refuses(0, "cd site; packmaster status", "none is known");
         assert_eq!(printed.matches("packmaster join").count(), 2, "{printed}");
+        hosts.refuses(0, REPLACE, "do not copy one over the other");
     }
 }
 
@@ -115,6 +121,13 @@ fn damage_in_the_original_leaves_its_commits_unknown_and_a_torn_end_does_not() {
     let Some(hosts) = copied() else { return };
     hosts.type_in(0, &format!("printf '\\0\\0\\0\\0\\0\\0\\1\\0torn' >>{file}"));
     assert!(hosts.type_in(0, REPLACE).contains("can be deleted"));
+}
+
+#[test]
+fn a_copy_without_its_raft_log_replaces_nothing() {
+    let Some(hosts) = copied() else { return };
+    hosts.type_in(0, "rm large/shop.packmaster/raft-*");
+    hosts.refuses(0, REPLACE, "is an incomplete copy");
 }
 
 #[test]

@@ -55,7 +55,8 @@ pub(crate) fn has_all_commits(
             "the original is damaged or unreadable. Its later commits may be intact: see \"Damaged files\" in \
              guides/trouble.md, and repair it from the copy",
         )?;
-        find(copy, &newest).context("the copy is damaged or unreadable. Make it again")
+        find(copy, &newest)
+            .context("the copy is damaged or unreadable. Make a new one, in another directory")
     };
     compare().unwrap_or_else(|error| Evidence::Unknown(format!("{error} ({})", error.root_cause())))
 }
@@ -92,7 +93,7 @@ fn find(copy: &EnrolmentDirectory, newest: &FileHistory) -> Result<Evidence> {
             return Ok(Evidence::No);
         }
     }
-    let why = "packs have removed what would show that. If the original was in use last, copy it again while it is stopped";
+    let why = "packs have removed what would show that. If the original was in use last, stop it, and copy it into a new directory";
     Ok(Evidence::Unknown(why.to_owned()))
 }
 

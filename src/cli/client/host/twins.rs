@@ -9,7 +9,7 @@ use packmaster_server::enrolment::copy;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 
 use super::commits::FileEnds;
-use super::inventory::{Entry, Standing, State};
+use super::inventory::{Distance, Entry, Standing, State, entry_of, inventory};
 use super::{describe, start_command};
 
 struct Twin<'a> {
@@ -44,6 +44,24 @@ pub(crate) fn describe_stopped(meant: &[Entry], all: &[Entry]) -> Vec<String> {
         }
     }
     sentences
+}
+
+/// A warning for the start of `home`, if a twin with its address is known to have all of its commits and more. That is
+/// no reason to refuse, since the twin may be a staging copy.
+pub(crate) fn newer_twin_warning(home: &EnrolmentDirectory) -> Option<String> {
+    let mut all = inventory(&[]);
+    let own = entry_of(&mut all, home.clone(), Distance::Here).clone();
+    let (all, _) = with_stand_ins(&all, &[&own]);
+    let twins = twins_at_addresses_of(&own, &all);
+    let ends = &twins.iter().find(|twin| twin.home.is_same(home))?.ends;
+    let is_newer =
+        |twin: &&Twin<'_>| twin.ends.shows_all_of(ends) && !ends.shows_all_of(&twin.ends);
+    let newer = twins.iter().find(is_newer)?.home;
+    let [own, path] = [home, newer].map(|home| quoted(&home.path().to_string_lossy()));
+    Some(printable(&format!(
+        "{path} has all commits of {own}, and later ones. Unless it is a staging copy, stop this node at once, and run: {}",
+        start_command(newer)
+    )))
 }
 
 /// Adds the copies that have run in place of the `stopped` nodes. Also returns a sentence for each that is missing.

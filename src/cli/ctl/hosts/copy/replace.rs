@@ -98,9 +98,23 @@ fn check<'a>(
         let stop = unit.map(|unit| format!(" ({})", unit.systemctl_command_line("stop")));
         format!("the original in {from} must be stopped first{}", stop.unwrap_or_default())
     })?;
+    ensure!(
+        copy::stored_state(home).is_some() || copy::stored_state(original).is_none(),
+        "{path} is an incomplete copy: its Raft log is missing or damaged. Nothing is replaced. Copy {from} again, \
+         into a new directory"
+    );
     let evidence = host::has_all_commits(home, original);
     let anyway = command_line_with_flag("--accept-loss");
+    let may_have_own_commits = || {
+        let has_run = copy::former_place(home).is_none();
+        has_run && !matches!(host::has_all_commits(original, home), Evidence::Yes)
+    };
     match &evidence {
+        Evidence::No if !accepts_loss && may_have_own_commits() => bail!(
+            "the original in {from} has commits that {path} lacks, so nothing is replaced. The copy has run too, and \
+             may have commits that the original lacks: do not copy one over the other. To keep the original's commits, \
+             copy it into a new directory. Only to give them up, and keep those of the copy: {anyway}"
+        ),
         Evidence::No if !accepts_loss => bail!(
             "the original in {from} has commits that {path} lacks, so nothing is replaced. Make a new copy while the \
              original is stopped. Only to give those commits up: {anyway}"
