@@ -126,6 +126,9 @@ class Site:
 
     def settled_status(self):
         code, printed = shell(self.host, 'packmaster status')
+        if 'no node could be reached' in printed:
+            # A node that has joined in a terminal leaves no trace outside of its directory.
+            code, printed = shell(self.host, f'cd {NEW}; packmaster status')
         if not advice_in(printed) and 'Healthy' not in printed:
             raise Failed(printed)
         return code, printed

@@ -345,7 +345,7 @@ fn replicate_fails_once_a_node_has_committed_in_place_of_its_source() {
     );
     let lines = ["-d here.durus", "-d there.durus -n db1 --ssh ./ssh"]
         .map(|rest| format!("packmaster replicate -s shop.durus {rest}"));
-    let node = start(&mut hosts, 0, "packmaster serve --file shop.durus");
+    let mut node = start(&mut hosts, 0, "packmaster serve --file shop.durus");
     lines.iter().for_each(|line| _ = hosts.type_in(0, line));
     hosts.type_in(0, &set("2972", "'order'"));
     hosts.refuses(0, &format!("{} --follow", lines[0]), "no longer the database");
@@ -356,5 +356,15 @@ fn replicate_fails_once_a_node_has_committed_in_place_of_its_source() {
     assert_eq!(hosts.type_in(0, &get("here.durus")), "order");
 
     hosts.refuses(0, "packmaster status >/dev/full", "No space left");
-    node.stop();
+
+    let live = format!("packmaster replicate {source} -d here.durus");
+    hosts.type_in(0, &format!("packmaster ctl pack --wait; {live}"));
+    for option in ["", "--rebase"] {
+        let printed = hosts.refuses(0, &format!("{} {option}", lines[0]), "no longer the database");
+        assert!(!printed.contains("--rebase"), "{printed}");
+    }
+    assert_eq!(hosts.type_in(0, &get("here.durus")), "order");
+    hosts.type_in(0, "packmaster leave");
+    node.wait_ended();
+    hosts.refuses(0, &live, "its node has left");
 }

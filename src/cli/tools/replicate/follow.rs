@@ -20,6 +20,7 @@ use signal_hook::{flag, low_level};
 
 use super::archiving::{Archiver, ArchiverHandle};
 use super::lag::SharedLagMetrics;
+use super::once::refuse_to_rebase_onto_obsolete;
 use super::report::print_round;
 use super::waiting::ArchiverWakeReason;
 use super::{Args, Failure, connect_to_source, source_cluster_addresses};
@@ -167,7 +168,11 @@ impl ReplicaUpdateLoop {
         let current = UpToDateAt::now();
         let source = match &self.source {
             Some(source) => source.clone(),
-            None => self.source.insert(connect_to_source(&self.args)?).clone(),
+            None => {
+                let source = connect_to_source(&self.args)?;
+                refuse_to_rebase_onto_obsolete(&self.args, &source)?;
+                self.source.insert(source).clone()
+            }
         };
         let round = self.replica.round(&source);
         if let Some(remark) = self.replica.take_remark() {
@@ -177,7 +182,7 @@ impl ReplicaUpdateLoop {
         let report = round?;
         self.on_round_succeeded(&report, provenance, current);
         // A file that still grows is in use.
-        if report.way == UpdateMethod::InStep
+        if matches!(report.way, UpdateMethod::InStep | UpdateMethod::Ahead)
             && let Some(notice) = locked(&source).obsolete_notice()
         {
             return Err(ReplicaError::Refused(notice));

@@ -1,5 +1,5 @@
-//! Recognises a source that `serve` has imported. The node works on a copy, so that file never changes again, and a
-//! scheduled job would report success while its replica gets older.
+//! Recognises a source that never changes again: a file that `serve` has imported, or that of a node that has ended.
+//! A scheduled job would otherwise report success while its replica gets older.
 
 use std::path::Path;
 
@@ -8,21 +8,41 @@ use packmaster_core::storage::task::{CURRENT, FIRST};
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::node::datadir::import_mark::{EarlierImport, earlier_imports};
 use packmaster_server::node::datadir::markers::{self, Marked};
-use packmaster_server::system::is_same_file;
+use packmaster_server::system::{is_same_file, parent};
 
 use crate::client::host::FileEnds;
 
-/// Says that `file` lacks the commits of a node that has imported it, and where they are.
+const AFTER_LEAVE: &str = "Replicate the file that `packmaster leave` has written";
+
+/// Says that `file` is no longer the database, and where that is.
 pub(super) fn obsolete_notice(file: &Path) -> Option<String> {
+    let why = of_ended_node(file).or_else(|| of_imported_file(file))?;
+    Some(printable(&format!(
+        "{} is no longer the database: {why}",
+        quoted(&file.to_string_lossy())
+    )))
+}
+
+fn of_ended_node(file: &Path) -> Option<String> {
+    let home = EnrolmentDirectory::new(parent(file)).ok().filter(|_| file.ends_with(CURRENT))?;
+    let why = if home.left().exists() {
+        format!("its node has left. {AFTER_LEAVE}")
+    } else {
+        home.removal_notice()?
+    };
+    let real = file.canonicalize().ok()?;
+    Some(format!(
+        "{why}. To copy the old file on purpose, use -s {}",
+        quoted(&real.to_string_lossy())
+    ))
+}
+
+fn of_imported_file(file: &Path) -> Option<String> {
     let imports = earlier_imports(file, file).into_iter();
     let mut imports = imports.filter(|it| it.is_unchanged && is_same_file(&it.imported_file, file));
     imports.find_map(|import| {
-        let what = what_became_of(&import)?;
-        let [file, marker] = [file, &import.marker_path].map(|path| quoted(&path.to_string_lossy()));
-        Some(printable(&format!(
-            "the replica has all of {file}, but that file is no longer the database: {what}. To copy the old file on \
-             purpose: rm {marker}"
-        )))
+        let marker = quoted(&import.marker_path.to_string_lossy());
+        Some(format!("{}. To copy the old file on purpose: rm {marker}", what_became_of(&import)?))
     })
 }
 
@@ -36,8 +56,7 @@ fn what_became_of(import: &EarlierImport) -> Option<String> {
         [&data, &data.join(CURRENT)].map(|path| quoted(&path.to_string_lossy()));
     if home.left().exists() {
         return Some(format!(
-            "it was imported into {directory}, and that node has left. Replicate the file that `packmaster leave` has \
-             written"
+            "it was imported into {directory}, and that node has left. {AFTER_LEAVE}"
         ));
     }
     let commits = match data.join(CURRENT).read_link() {

@@ -79,6 +79,7 @@ fn copy_from_source(args: &Args, replica: &mut Replica) -> Result<(SharedSource,
                 .map_err(|why| ReplicaError::Refused(why.to_string()))?;
         }
     }
+    refuse_to_rebase_onto_obsolete(args, &source)?;
     let needs_majority = source_cluster_addresses(args).is_some() && !args.allow_stale;
     let mut attempts = 1;
     let mut first_loss = None;
@@ -87,6 +88,12 @@ fn copy_from_source(args: &Args, replica: &mut Replica) -> Result<(SharedSource,
         let has_listed = locked(&source).provenance().is_some();
         let may_retry = has_listed && attempts < SOURCE_NODE_ATTEMPTS_MAX;
         match round {
+            // The usual advice would put the old file in place of a replica that has followed the live one.
+            Err(ReplicaError::Diverged(_))
+                if let Some(notice) = locked(&source).obsolete_notice() =>
+            {
+                return Err(ReplicaError::Refused(notice).into());
+            }
             Err(ReplicaError::Source(SourceError::Lost(why))) if may_retry => {
                 first_loss.get_or_insert(why);
                 attempts += 1;
@@ -106,6 +113,20 @@ fn copy_from_source(args: &Args, replica: &mut Replica) -> Result<(SharedSource,
             }
         }
     }
+}
+
+pub(super) fn refuse_to_rebase_onto_obsolete(
+    args: &Args,
+    source: &SharedSource,
+) -> Result<(), ReplicaError> {
+    let is_file =
+        source_cluster_addresses(args).is_none() && source_archive_location(args).is_none();
+    if args.rebase && is_file && args.dest.exists() && locked(source).files().is_ok() {
+        return locked(source)
+            .obsolete_notice()
+            .map_or(Ok(()), |why| Err(ReplicaError::Refused(why)));
+    }
+    Ok(())
 }
 
 fn report_no_majority(args: &Args, causes: &str) -> Failure {

@@ -66,8 +66,8 @@ impl DiscardedCommits {
     }
 
     pub fn warning(self) -> Option<String> {
-        let text = "The nodes no longer have all files since that state, so they cannot count all commits that are \
-            discarded.";
+        let text = "The nodes do not have the whole history from that state on, so they cannot count all commits that \
+            are discarded.";
         matches!(self, AtLeast(_)).then(|| text.to_owned())
     }
 }
