@@ -73,6 +73,9 @@ def start(host, command):
     """Runs a command that may keep running in its terminal. Returns what it has printed once it is up, or has ended."""
     if not re.match(r'packmaster (join|serve) ', command) or '--service' in command:
         return shell(host, command)[1]
+    # Services see the kernel's boot id, and not that of their container. With another id, this node would make the
+    # status warn that the other two share a host.
+    shell(host, 'umount /proc/sys/kernel/random/boot_id')
     log = host.path('/srv/terminal.log')
     log.write_text('')
     must(host, f'({command} || echo "exit status $?") >terminal.log 2>&1 </dev/null &')
@@ -126,7 +129,7 @@ class Site:
 
     def settled_status(self):
         code, printed = shell(self.host, 'packmaster status')
-        if 'no node could be reached' in printed:
+        if re.search('no node could be reached|runs in another directory', printed):
             # A node that has joined in a terminal leaves no trace outside of its directory.
             code, printed = shell(self.host, f'cd {NEW}; packmaster status')
         if not advice_in(printed) and 'Healthy' not in printed:

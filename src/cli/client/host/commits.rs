@@ -93,7 +93,8 @@ fn find(copy: &EnrolmentDirectory, newest: &FileHistory) -> Result<Evidence> {
             return Ok(Evidence::No);
         }
     }
-    let why = "packs have removed what would show that. If the original was in use last, stop it, and copy it into a new directory";
+    let why = "packs have removed what would show that. If the original was in use last, stop it, and copy it \
+        into a new directory";
     Ok(Evidence::Unknown(why.to_owned()))
 }
 

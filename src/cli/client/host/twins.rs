@@ -35,7 +35,8 @@ pub(crate) fn describe_stopped(meant: &[Entry], all: &[Entry]) -> Vec<String> {
     for entry in entries {
         let twins = twins_at_addresses_of(entry, &all);
         let sentence = match twins.iter().find(|twin| twin.entry.socket.is_some()) {
-            Some(running) => point_to_running(running.home),
+            Some(running) if entry.standing == Standing::Settled => point_to_running(running.home),
+            Some(_) => describe(entry),
             None if twins.len() > 1 => choose_among(twins),
             None => describe(entry),
         };
@@ -46,7 +47,7 @@ pub(crate) fn describe_stopped(meant: &[Entry], all: &[Entry]) -> Vec<String> {
     sentences
 }
 
-/// A warning for the start of `home`, if a twin with its address is known to have all of its commits and more. That is
+/// A warning for the start of `home`, if a stopped twin with its address has all of its commits and more. That is
 /// no reason to refuse, since the twin may be a staging copy.
 pub(crate) fn newer_twin_warning(home: &EnrolmentDirectory) -> Option<String> {
     let mut all = inventory(&[]);
@@ -56,10 +57,11 @@ pub(crate) fn newer_twin_warning(home: &EnrolmentDirectory) -> Option<String> {
     let ends = &twins.iter().find(|twin| twin.home.is_same(home))?.ends;
     let is_newer =
         |twin: &&Twin<'_>| twin.ends.shows_all_of(ends) && !ends.shows_all_of(&twin.ends);
-    let newer = twins.iter().find(is_newer)?.home;
+    let newer = twins.iter().filter(|twin| twin.entry.socket.is_none()).find(is_newer)?.home;
     let [own, path] = [home, newer].map(|home| quoted(&home.path().to_string_lossy()));
     Some(printable(&format!(
-        "{path} has all commits of {own}, and later ones. Unless it is a staging copy, stop this node at once, and run: {}",
+        "{path} has all commits of {own}, and later ones. If this node's clients need those, stop it at once, and \
+         run: {}",
         start_command(newer)
     )))
 }

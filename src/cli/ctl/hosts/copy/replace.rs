@@ -78,7 +78,8 @@ fn replace(home: &EnrolmentDirectory, accepts_loss: bool) -> Result<Vec<String>>
     }
     if let Some(missing) = missing.filter(|_| stopped.is_empty()) {
         lines.push(format!(
-            "{} is not there, so its commits were not compared. If it comes back, such as with its disk, do not start it.",
+            "{} is not there, so its commits were not compared. If it comes back, such as with its disk, do not \
+             start it.",
             shown(&missing)
         ));
     }
