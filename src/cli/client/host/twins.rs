@@ -36,7 +36,7 @@ pub(crate) fn describe_stopped(meant: &[Entry], all: &[Entry]) -> Vec<String> {
         let twins = twins_at_addresses_of(entry, &all);
         let sentence = match twins.iter().find(|twin| twin.entry.socket.is_some()) {
             Some(running) if entry.standing == Standing::Settled => point_to_running(running.home),
-            Some(_) => describe(entry),
+            Some(running) => format!("{}\n{}", describe(entry), point_to_running(running.home)),
             None if twins.len() > 1 => choose_among(twins),
             None => describe(entry),
         };
