@@ -11,6 +11,7 @@ use packmaster_server::node::datadir::markers::{self, Marked};
 use packmaster_server::system::{is_same_file, parent};
 
 use crate::client::host::FileEnds;
+use crate::client::process::find_pid_using;
 
 const AFTER_LEAVE: &str = "Replicate the file that `packmaster leave` has written";
 
@@ -39,7 +40,7 @@ fn of_ended_node(file: &Path) -> Option<String> {
 
 fn of_imported_file(file: &Path) -> Option<String> {
     let imports = earlier_imports(file, file).into_iter();
-    let mut imports = imports.filter(|it| it.is_unchanged && is_same_file(&it.imported_file, file));
+    let mut imports = imports.filter(|it| is_same_file(&it.imported_file, file));
     imports.find_map(|import| {
         let marker = quoted(&import.marker_path.to_string_lossy());
         Some(format!("{}. To copy the old file on purpose: rm {marker}", what_became_of(&import)?))
@@ -52,6 +53,13 @@ fn what_became_of(import: &EarlierImport) -> Option<String> {
         return None;
     };
     let home = EnrolmentDirectory::new(&data).ok()?;
+    // Beside a stopped node, a file that has changed may be the database again. Beside a running one, a forgotten job
+    // such as `durus -p --file` has changed it.
+    if !import.is_unchanged && find_pid_using(&home).is_none() {
+        return None;
+    }
+    let imported_len = import.imported_file.metadata().ok()?.len();
+    let known_len = if import.is_unchanged { imported_len } else { 0 };
     let [directory, live] =
         [&data, &data.join(CURRENT)].map(|path| quoted(&path.to_string_lossy()));
     if home.left().exists() {
@@ -64,12 +72,7 @@ fn what_became_of(import: &EarlierImport) -> Option<String> {
             "which this user cannot read, and which has all later commits"
         }
         Ok(current) if current != Path::new(FIRST) => "which has all later commits",
-        Ok(_)
-            if FileEnds::read(&home)
-                .has_change_after(import.imported_file.metadata().ok()?.len()) =>
-        {
-            "which has later commits"
-        }
+        Ok(_) if FileEnds::read(&home).has_change_after(known_len) => "which has later commits",
         _ => return None,
     };
     Some(format!(
