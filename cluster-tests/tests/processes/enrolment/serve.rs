@@ -159,6 +159,7 @@ fn leaving_ends_the_cluster_and_keeps_every_commit() {
     let left = hosts.type_in(1, printed.split_once("To do that: ").unwrap().1);
     assert!(left.contains("site-stock.durus' --port 2972"), "{left}");
     assert_eq!(left.matches("packmaster service --remove").count(), 3, "{left}");
+    assert!(left.contains("the server needs --host"), "{left}");
     for node in &mut nodes {
         assert!(node.wait_ended().success());
     }

@@ -126,6 +126,12 @@ fn dissolve_cluster_and_export(args: &Args) -> Result<()> {
         file.display(),
         stock_server::command_with_notes(&file, &raw)
     );
+    if leftovers.has_proxies() {
+        outln!(
+            "A proxy cannot reach a stock server, so give your applications that server's address. If they run on\n\
+             other hosts, the server needs --host with this host's address, and a firewall: it admits every client."
+        );
+    }
     if !has_stock_owner {
         outln!(
             "The file belongs to the user {}. If the stock server runs as another user: sudo chown USER {}",

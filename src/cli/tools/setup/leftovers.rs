@@ -71,6 +71,10 @@ impl Leftovers {
         }
     }
 
+    pub fn has_proxies(&self) -> bool {
+        !self.proxy_cleanup_commands.is_empty()
+    }
+
     pub fn into_cleanup_commands(self) -> Vec<String> {
         self.commands_by_member.into_values().chain(self.proxy_cleanup_commands).collect()
     }
