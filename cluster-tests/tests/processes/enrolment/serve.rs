@@ -41,6 +41,33 @@ fn the_guide_leads_from_stock_durus_and_back_and_forth_again() {
 }
 
 #[test]
+fn the_tools_of_stock_durus_work_as_the_guide_says() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let lines = |after| {
+        block("deploy/guides/install.md", after)
+            .replace("/srv/shop", "site")
+            .replace("durus -c", "python -m durus -c")
+            .replace("durus -p", "python -m durus -p")
+    };
+    hosts.type_in(0, WRITE);
+    let (_node, _proxy) = (hosts.serve(), hosts.proxy(0));
+    let shell = lines("**`durus -c`**");
+    hosts.type_in(APP, &format!("echo 'root[1] = 42; connection.commit()' | {shell}"));
+    assert!(hosts.type_in(0, &format!("echo 'print(root[1] + 1)' | {shell}")).contains("43"));
+
+    hosts.type_in(APP, &lines("**`durus -p` in cron**"));
+    hosts.wait_until(0, "the pack", |status| status.nodes[0].generation == 2);
+    hosts.refuses(0, "python -m durus -p --file site.packmaster/current.durus", "BlockingIOError");
+
+    hosts.type_in(0, &lines("**A `replicate` job**").replace("/backup/", ""));
+    let read = "echo 'print(root[1] + 1)' | python -m durus -c --readonly --file shop.durus";
+    assert!(hosts.type_in(0, read).contains("43"));
+
+    let site = lines("**A site that opens its file with `FileStorage`**");
+    hosts.type_in(APP, &format!("python - <<'END'\n{site}\nassert connection.root[1] == 42\nEND"));
+}
+
+#[test]
 fn an_archive_begins_a_new_cluster_and_stays_as_it_is() {
     let Some(mut hosts) = Hosts::new() else { return };
     let add_a_key = WRITE
