@@ -38,8 +38,8 @@ def main() -> None:
         cluster.wait_healthy()
         check_addresses(cluster, '.packmaster-peers')
 
-        cluster.follow('A cluster from earlier manifests')
-        cluster.follow('Change to the present addresses')
+        cluster.follow('If there is a ConfigMap named packmaster')
+        cluster.follow('Change to the addresses of the manifests')
         cluster.update()
         check_addresses(cluster, '')
         cluster.follow('Verify the files')

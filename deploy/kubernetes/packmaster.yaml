@@ -252,7 +252,7 @@ spec:
             sources:
               - configMap: {name: packmaster-config}
               # Only earlier manifests create this one. Its file replaces the one above, so that the members keep their
-              # addresses; see guides/kubernetes.md#a-cluster-from-earlier-manifests.
+              # addresses; see guides/kubernetes.md#if-there-is-a-configmap-named-packmaster.
               - configMap: {name: packmaster, optional: true}
         - name: tls
           projected:

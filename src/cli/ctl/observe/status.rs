@@ -23,9 +23,9 @@ const CHECK_PATIENCE: Duration = Duration::from_secs(3);
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Examples: packmaster ctl status
-          packmaster ctl status --watch
-          packmaster ctl status --check --timeout 3s   # for monitoring plugins")]
+Examples: packmaster status
+          packmaster status --watch
+          packmaster status --check --timeout 3s   # for monitoring plugins")]
 pub struct Args {
     /// Show a live view, with ? for help; into a pipe or as JSON, repeat every second
     #[arg(long, conflicts_with = "check")]

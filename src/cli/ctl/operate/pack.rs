@@ -26,7 +26,7 @@ const LINE_EVERY: Duration = Duration::from_secs(5);
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Without --wait the command returns at once, and `packmaster ctl status` shows the progress. With --wait, --timeout \
+Without --wait the command returns at once, and `packmaster status` shows the progress. With --wait, --timeout \
 limits
 the time without any answer, not the duration of the pack. --wait also follows a pack that is already running.
 Examples: packmaster ctl pack --wait

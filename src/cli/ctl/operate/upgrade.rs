@@ -121,7 +121,7 @@ fn incompatibility_reason(node: &NodeStatus, program: &str) -> Option<String> {
     let Some(formats) = node.formats else {
         return Some(format!(
             "{name} runs {version}. Mixing that version with newer nodes stalls all clients. Stop all nodes first, \
-             install {program} on each host, and start them again: see \"From 0.1.0\" in guides/operate.md."
+             install {program} on each host, and start them again. The changelog lists what else to adapt."
         ));
     };
     let theirs =
