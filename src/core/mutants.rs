@@ -426,6 +426,8 @@ mutants! {
     DozesBesideWork: "a node stops dozing at the first request of a client", "design";
     DozesBesideSilentPeer: "a node stops dozing before a silent peer is overdue", "design";
     NeededVoterLeaves: "a voter leaves only while a majority of the remaining ones runs", "design";
+    VoterLeavesStragglers: "a voter that is in sync leaves only while a majority of the remaining ones is in sync",
+        "packmaster 0.7.0";
     OldVotersElect: "a started node judges by the others' voters, not by its own log, whether they need its vote",
         "design";
     OldMajorityAwaited: "a started node waits for a majority of the newest voters, not of those in its own log",

@@ -121,7 +121,7 @@ impl Controller {
     ) {
         let state = view.state;
         let id = member.id;
-        if is_vote_needed(view, id) && !mutant!(NeededVoterLeaves) {
+        if is_vote_needed(view, id, master) && !mutant!(NeededVoterLeaves) {
             return;
         }
         if state.voters().contains(&id) {
@@ -182,12 +182,20 @@ impl Controller {
     }
 }
 
-/// Whether too few voters would run without this one. Then its departure waits, also if it was forced: the new epoch
+/// Whether too few voters would work without this one. Then its departure waits, also if it was forced: the new epoch
 /// could not open, and Raft could not even remove the absent members.
-fn is_vote_needed(view: &ControllerView<'_>, id: NodeId) -> bool {
+fn is_vote_needed(view: &ControllerView<'_>, id: NodeId, master: NodeId) -> bool {
     let runs = |other| view.is_alive(other);
+    let keeps_up = |other| {
+        let beats = view.live_heartbeat(other).zip(view.heartbeat(master));
+        other == master
+            || beats.is_some_and(|(beat, of_master)| eligible::keeps_up(other, beat, of_master))
+    };
+    // The others need not do more than this voter does, or none of several stragglers could ever leave.
+    let must_keep_up = keeps_up(id) && !mutant!(VoterLeavesStragglers);
+    let works = |other| if must_keep_up { keeps_up(other) } else { runs(other) };
     is_needed_among(id, &view.state.raft_voters(), false, runs)
-        || is_needed_among(id, &view.state.voters(), view.state.may_shrink(), runs)
+        || is_needed_among(id, &view.state.voters(), view.state.may_shrink(), works)
 }
 
 /// Whether damage keeps the master from sending what the node is missing. As a voter, the node would stop all commits.

@@ -158,6 +158,11 @@ pub fn counts(beat: &Beat, file: AgreedFile) -> bool {
     beat.quarantined.is_none() && check_has_agreed_file(beat, file).is_ok()
 }
 
+/// Whether the serving master, whose heartbeat is `masters_beat`, can count on the acknowledgements of the node `id`.
+pub fn keeps_up(id: NodeId, beat: &Beat, masters_beat: &Beat) -> bool {
+    beat.in_step && beat.failing.is_empty() && !masters_beat.absent.contains(&id.0)
+}
+
 /// Unrepaired damage in the node's current file.
 pub fn damage(beat: &Beat) -> Option<&BadBlocks> {
     let current = beat.position.as_ref().map_or(0, |position| position.generation);

@@ -70,6 +70,7 @@ pub fn story_for(mutant: Mutant) -> Option<Story> {
         M::WrongBuilderStays => packs::a_master_that_finds_its_base_wrong_hands_over,
         M::AllTakesCommitsWithMost => status::durability_all_takes_no_commits_without_a_voter,
         M::NeededVoterLeaves => members::a_needed_voter_stays_until_the_absent_one_is_removed,
+        M::VoterLeavesStragglers => members::a_needed_voter_stays_while_another_one_is_not_in_sync,
         M::CutOffNodeJudges => {
             status::a_node_that_is_cut_off_does_not_deny_the_commits_of_the_others
         }

@@ -1,5 +1,6 @@
 //! An administrator adds and removes voters.
 
+use packmaster_proto::control::Lane;
 use packmaster_sim::scenario::{Setup, millis, seconds};
 
 scenario!(
@@ -19,6 +20,35 @@ scenario!(
         );
         cluster.force_removal(absent, master);
         cluster.wait_for_exit(needed);
+    }
+);
+
+scenario!(
+    /// The third voter runs and takes part in Raft, but gets no transactions.
+    #[seeds(4, may_miss = 0)]
+    fn a_needed_voter_stays_while_another_one_is_not_in_sync(setup: &mut Setup) {
+        let cluster = setup.changing_members().detecting_stalls().start_voters(3);
+        cluster.commit(6);
+        cluster.wait_for_equal_files();
+        let [master, behind, needed] = cluster.master_and_slaves();
+        cluster.stall_lane(master, behind, Lane::Live);
+        cluster.commit_through(master, 2);
+        cluster.pass(seconds(8));
+        cluster.force_removal(needed, master);
+        let elections = cluster.elections_within(seconds(15));
+        cluster.require(
+            elections == 0,
+            "violated RemovalKeepsMajority: an election for a voter that cannot leave",
+        );
+        let is_told = cluster.has_problem(master, "removal_waiting", needed);
+        cluster
+            .require(is_told, "violated StatusIsTrue: the status does not say why a removal waits");
+        cluster.end_stall(master, behind);
+        cluster.wait_for_exit(needed);
+        // The last checks stall the master, which two voters could not replace.
+        let fourth = cluster.add_learner();
+        cluster.make_voter(fourth, master);
+        cluster.pass(seconds(3));
     }
 );
 

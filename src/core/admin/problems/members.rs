@@ -9,6 +9,7 @@ use crate::admin::model::words::NodeRole;
 use crate::admin::status::exclusion::cause_sentence;
 use crate::control::Role;
 use crate::next_step::{NextStep, ctl, quoted, run};
+use crate::policy::eligible;
 use crate::policy::quorums::is_needed_among;
 use crate::types::NodeId;
 
@@ -156,6 +157,23 @@ pub(super) fn find_waiting_removals(facts: &Facts<'_>) -> Vec<Finding> {
     view.state.members.iter().filter_map(finding).collect()
 }
 
+/// The name of a voter that does not keep up with the master, if that keeps the voter `id` from leaving.
+fn straggler_that_needs<'a>(facts: &Facts<'a>, id: NodeId) -> Option<&'a str> {
+    let (view, status) = (facts.view, facts.status);
+    let master = NodeId(status.node(status.master.as_ref()?)?.id);
+    let of_master = view.fresh_beat(master)?;
+    let keeps_up = |other| {
+        other == master
+            || view.fresh_beat(other).is_some_and(|beat| eligible::keeps_up(other, beat, of_master))
+    };
+    let voters = view.voters();
+    if !keeps_up(id) || !is_needed_among(id, &voters, view.may_drop_data_voters(), keeps_up) {
+        return None;
+    }
+    let behind = voters.into_iter().find(|other| !keeps_up(*other))?;
+    status.nodes.iter().find(|node| node.id == behind.0).map(|node| node.name.as_str())
+}
+
 /// The conditions under which `failover::members` takes no step.
 fn why_departure_waits(facts: &Facts<'_>, node: &NodeStatus) -> Option<(String, NextStep)> {
     let Facts { view, status, .. } = facts;
@@ -175,6 +193,11 @@ fn why_departure_waits(facts: &Facts<'_>, node: &NodeStatus) -> Option<(String, 
             "until a master serves".to_owned(),
             facts.advice_or(|_| true, Advice::ReadHistory.step()),
         ))
+    } else if let Some(behind) = straggler_that_needs(facts, id) {
+        let why = format!(
+            "because too few voters would be in sync without it: wait until {behind} is in sync, or remove it too"
+        );
+        Some((why, facts.advice_about(behind)))
     } else if status.paused {
         Some(("because elections are paused".to_owned(), Advice::Resume.step()))
     } else if status.pack.is_some() {

@@ -88,6 +88,9 @@ fn a_waiting_removal_names_its_cause() {
     let mut view = cluster(3);
     view.state.leaving = vec![2];
     assert_eq!(problem_text(&view, "removal_waiting"), None);
+    edit(&mut view, 3).in_step = false;
+    let text = problem_text(&view, "removal_waiting").unwrap();
+    assert!(text.contains("wait until n3 is in sync"), "{text}");
     silence(&mut view, 3);
     let text = problem_text(&view, "removal_waiting").unwrap();
     assert!(text.starts_with("n2 waits to leave") && text.contains("bring n3 back"), "{text}");
