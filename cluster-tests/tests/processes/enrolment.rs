@@ -22,6 +22,7 @@ mod right_database;
 mod serve;
 mod slow_disks;
 mod staging;
+mod stock_writes;
 mod tokens;
 mod upgrade;
 mod used_host;

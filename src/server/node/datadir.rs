@@ -8,3 +8,4 @@ pub mod import_mark;
 pub mod markers;
 pub mod prepare;
 pub mod salvage;
+pub mod stock_writes;

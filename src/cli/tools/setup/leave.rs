@@ -202,7 +202,7 @@ fn check_may_remove_members(node: &RunningNode, is_confirmed: bool) -> Result<()
 fn remove_other_members(node: &RunningNode) -> Result<()> {
     let mut others = other_members(node);
     // A majority must remain at each step.
-    others.sort_by_key(|other| (other.answering, !other.is(NodeRole::Witness)));
+    others.sort_by_key(|other| (other.answering, !other.is(NodeRole::Witness), other.in_step));
     for other in others {
         let began = Instant::now();
         let mut why = String::new();

@@ -2,11 +2,14 @@
 
 use std::path::Path;
 
-use anyhow::Result;
+use anyhow::{Result, bail};
+use packmaster_core::datadir::identity;
 use packmaster_core::shelf::{self, Adopted, Shelf, ShelfError, TornTail};
 use packmaster_core::storage::Disk;
+use packmaster_core::storage::task::{CURRENT, generation_of};
 use packmaster_core::types::Seq;
 use packmaster_server::disk::posix::PosixDisk;
+use packmaster_server::node::datadir::stock_writes;
 use packmaster_server::{errln, outln};
 
 use crate::tools::split_dir_and_name;
@@ -16,6 +19,11 @@ pub fn add_hash_chain(file: &Path, cut_torn: bool) -> Result<()> {
     let disk = PosixDisk::new(dir).for_copies();
     // Kept open to the end, since it holds the lock of the file.
     let _open = disk.open(name)?;
+    let is_of_node =
+        disk.exists(identity::NAME)? && (name == CURRENT || generation_of(name).is_some());
+    if is_of_node && let Err(ShelfError::ForeignTail { offset, .. }) = Shelf::open(&disk, name) {
+        bail!("{}", stock_writes::advice(file, offset));
+    }
     let adopted = match shelf::adopt(&disk, name) {
         Err(ShelfError::Torn { offset, len, .. }) if cut_torn => {
             let keep_as = format!("{name}.torn-{offset}");

@@ -25,6 +25,7 @@ use crate::enrolment::{copy, creation_mark};
 use crate::node::datadir::identity::{self, IdentityError, mark_first_start_complete, new_boot_id};
 use crate::node::datadir::prepare::{PrepareError, PreparedDataDirectory, lock, prepare_locked};
 use crate::node::datadir::salvage::ChecksumFileBackup;
+use crate::node::datadir::stock_writes;
 use crate::node::peers::agreed::timing_with_defaults;
 use crate::node::peers::{address_book, join};
 use crate::node::recording;
@@ -79,7 +80,7 @@ pub(in crate::node) fn begin(
     let setup = build_core_setup(config, process, &prepared, boot_id, forming, log);
     let checksums = ChecksumFileBackup::read(&*prepared.disk);
     let (core, raft_log) = start_with(setup, verified, HashBehind::start(), clock.now())
-        .map_err(|error| add_salvage_advice(error, &config.data))?;
+        .map_err(|error| add_advice(error, &config.data))?;
     if let Some(checksums) = checksums {
         checksums.save_if_damage_found(&*prepared.disk, log);
     }
@@ -94,12 +95,15 @@ pub(in crate::node) fn begin(
     Ok(StartedNode { data_directory: prepared, boot_id, core, raft_log })
 }
 
-fn add_salvage_advice(error: StartError, data: &Path) -> NodeError {
+fn add_advice(error: StartError, data: &Path) -> NodeError {
     match error.in_directory(data) {
         error @ StartError::Shelf {
             error: ShelfError::Corrupt { .. } | ShelfError::NotShelf { .. },
             ..
         } => NodeError::Damaged { error, dir: quoted(&data.to_string_lossy()) },
+        StartError::Shelf { error: ShelfError::ForeignTail { name, offset }, .. } => {
+            NodeError::Host(stock_writes::advice(name.as_ref(), offset))
+        }
         other => other.into(),
     }
 }
