@@ -370,16 +370,18 @@ fn replicate_fails_once_a_node_has_committed_in_place_of_its_source() {
 }
 
 #[test]
-fn replicate_fails_on_a_changed_old_file_only_while_its_node_runs() {
+fn replicate_fails_on_a_changed_old_file_until_it_is_confirmed() {
     let Some(mut hosts) = Hosts::new() else { return };
     let replicate = "packmaster replicate -s shop.durus -d here.durus";
     hosts.type_in(0, &set("shop.durus", "'stock'"));
     let node = start(&mut hosts, 0, "packmaster serve --file shop.durus");
     hosts.type_in(0, &format!("python -m durus -p --file shop.durus; {replicate}"));
     hosts.type_in(0, &set("2972", "'order'"));
-    hosts.refuses(0, replicate, "no longer the database");
+    hosts.refuses(0, replicate, "may no longer be the database");
 
     node.stop();
-    hosts.type_in(0, &format!("{}; {replicate}", set("shop.durus", "'stock again'")));
+    hosts.type_in(0, &set("shop.durus", "'stock again'"));
+    let printed = hosts.refuses(0, replicate, "may no longer be the database");
+    hosts.type_in(0, &format!("{}; {replicate}", after(&printed, "use the file: ")));
     assert_eq!(hosts.type_in(0, &get("here.durus")), "stock again");
 }

@@ -11,17 +11,13 @@ use packmaster_server::node::datadir::markers::{self, Marked};
 use packmaster_server::system::{is_same_file, parent};
 
 use crate::client::host::FileEnds;
-use crate::client::process::find_pid_using;
 
 const AFTER_LEAVE: &str = "Replicate the file that `packmaster leave` has written";
 
 /// Says that `file` is no longer the database, and where that is.
 pub(super) fn obsolete_notice(file: &Path) -> Option<String> {
-    let why = of_ended_node(file).or_else(|| of_imported_file(file))?;
-    Some(printable(&format!(
-        "{} is no longer the database: {why}",
-        quoted(&file.to_string_lossy())
-    )))
+    let notice = of_ended_node(file).or_else(|| of_imported_file(file))?;
+    Some(printable(&format!("{} {notice}", quoted(&file.to_string_lossy()))))
 }
 
 fn of_ended_node(file: &Path) -> Option<String> {
@@ -33,7 +29,7 @@ fn of_ended_node(file: &Path) -> Option<String> {
     };
     let real = file.canonicalize().ok()?;
     Some(format!(
-        "{why}. To copy the old file on purpose, use -s {}",
+        "is no longer the database: {why}. To copy the old file on purpose, use -s {}",
         quoted(&real.to_string_lossy())
     ))
 }
@@ -43,7 +39,16 @@ fn of_imported_file(file: &Path) -> Option<String> {
     let mut imports = imports.filter(|it| is_same_file(&it.imported_file, file));
     imports.find_map(|import| {
         let marker = quoted(&import.marker_path.to_string_lossy());
-        Some(format!("{}. To copy the old file on purpose: rm {marker}", what_became_of(&import)?))
+        let why = what_became_of(&import)?;
+        // A forgotten job such as `durus -p --file` changes the file, and so does a stock server after a trial.
+        Some(if import.is_unchanged {
+            format!("is no longer the database: {why}. To copy the old file on purpose: rm {marker}")
+        } else {
+            format!(
+                "may no longer be the database: {why}. The file has changed too. Only if your applications use the \
+                 file: rm {marker}"
+            )
+        })
     })
 }
 
@@ -53,19 +58,15 @@ fn what_became_of(import: &EarlierImport) -> Option<String> {
         return None;
     };
     let home = EnrolmentDirectory::new(&data).ok()?;
-    // Beside a stopped node, a file that has changed may be the database again. Beside a running one, a forgotten job
-    // such as `durus -p --file` has changed it.
-    if !import.is_unchanged && find_pid_using(&home).is_none() {
-        return None;
-    }
     let imported_len = import.imported_file.metadata().ok()?.len();
     let known_len = if import.is_unchanged { imported_len } else { 0 };
     let [directory, live] =
         [&data, &data.join(CURRENT)].map(|path| quoted(&path.to_string_lossy()));
     if home.left().exists() {
-        return Some(format!(
-            "it was imported into {directory}, and that node has left. {AFTER_LEAVE}"
-        ));
+        // The file that `leave` has written may have got the old name.
+        let why =
+            format!("it was imported into {directory}, and that node has left. {AFTER_LEAVE}");
+        return import.is_unchanged.then_some(why);
     }
     let commits = match data.join(CURRENT).read_link() {
         Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {
