@@ -13,4 +13,5 @@ jobs:
   full:
     uses: ./.github/workflows/stages.yml
     with:
-      stages: '["simulator", "soak", "processes", "wheel", "bare", "monitoring", "deployment", "packaging", "fuzz"]'
+      stages: >-
+        ["simulator", "soak", "processes", "arm", "wheel", "bare", "monitoring", "deployment", "packaging", "fuzz"]

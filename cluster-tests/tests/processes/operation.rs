@@ -1,6 +1,7 @@
 //! What administrators see and do, and whether the guides describe it.
 
 pub mod advice;
+pub mod arm;
 pub mod compat;
 pub mod deploy;
 pub mod documents;

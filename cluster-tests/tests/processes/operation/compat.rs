@@ -216,8 +216,12 @@ fn long_run_what_release_0_2_has_stored_opens_whole() {
 }
 
 fn opens_whole(stored_by: (&str, &str)) {
+    opens_whole_with(stored_by, &packmaster());
+}
+
+/// `new` runs the commands and the first node. The other nodes run the program under test.
+pub fn opens_whole_with(stored_by: (&str, &str), new: &Path) {
     let Some(old) = release(stored_by) else { return print(SKIPPED) };
-    let new = packmaster();
     let mut cluster = Builder::default().binary(&old).start();
     let replicate =
         format!("replicate -s node:{} -d replica --archive archive", cluster.nodes[0].peer);
@@ -240,21 +244,22 @@ fn opens_whole(stored_by: (&str, &str)) {
     cluster.kill(2);
 
     let read = |name: &str| std::fs::read(cluster.dir().join(name)).unwrap();
-    done(&new, &cluster, "replicate -s archive:archive -d restored");
+    done(new, &cluster, "replicate -s archive:archive -d restored");
     assert!(read("restored") == read("replica"));
-    let shown = done(&new, &cluster, "cert show");
+    let shown = done(new, &cluster, "cert show");
     assert!(
         shown.contains("node n1 of cluster shop, valid") && shown.contains("was revoked"),
         "{shown}"
     );
-    (0..3).for_each(|i| cluster.launch_by(i, Command::new(&new)));
+    cluster.launch_by(0, Command::new(new));
+    (1..3).for_each(|i| cluster.launch_by(i, Command::new(packmaster())));
     cluster.wait_healthy();
     (0..3).for_each(|i| assert_eq!(root(&cluster, i), stored));
     has_commits(&cluster, 0, b"by this version");
     cluster.wait_level();
     let _ =
         [replicate.as_str(), "archive verify archive", "replicate -s archive:archive -d continued"]
-            .map(|line| done(&new, &cluster, line));
+            .map(|line| done(new, &cluster, line));
     let read = |name: &str| std::fs::read(cluster.dir().join(name)).unwrap();
     assert!(read("continued") == read("n1/current.durus") && read("replica") == read("continued"));
     cluster.finish();
