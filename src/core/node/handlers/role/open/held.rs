@@ -31,8 +31,8 @@ pub struct HeldCommits {
 
 #[derive(Serialize, Deserialize)]
 pub struct HeldCommit {
-    pub asker: RequestKey,
-    pub commit: Arc<ForwardedCommit>,
+    pub(super) asker: RequestKey,
+    pub(super) commit: Arc<ForwardedCommit>,
     /// The kind and the client of the turn that delays the commit. None: it has arrived during a pause.
     awaited_turn: Option<(TurnKind, ClientName)>,
 }
