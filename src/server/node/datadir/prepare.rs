@@ -295,14 +295,15 @@ mod tests {
             names.sort();
             names
         };
-        // The code that waits for free space, writes a configuration, marks an import, or looks for the cluster or its
-        // id reads no data file.
+        // The code that waits for free space, writes a configuration, marks an import, locks an original, or looks for
+        // the cluster or its id reads no data file.
         assert_eq!(
             users("PosixDisk"),
             [
                 "disk/posix.rs",
                 "disk/posix/blocks.rs",
                 "enrolment/copy.rs",
+                "enrolment/copy/replaced.rs",
                 "enrolment/creation_mark.rs",
                 "enrolment/home.rs",
                 "enrolment/redeem.rs",
