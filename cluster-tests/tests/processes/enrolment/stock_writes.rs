@@ -13,8 +13,7 @@ fn the_advice_keeps_the_commits_of_the_node_and_of_stock_durus() {
     hosts.type_in(0, &set("2972", "'node'"));
     node.stop();
     hosts.type_in(0, &set("site.packmaster/current.durus", "'stock'"));
-    hosts.refuses(0, SERVE, REFUSAL);
-    let printed = hosts.refuses(0, "packmaster shelf adopt site.packmaster/current.durus", REFUSAL);
+    let printed = hosts.refuses(0, SERVE, REFUSAL);
     let advice = after(&printed, "so that the node can start: ");
     hosts.type_in(0, advice);
     let _node = hosts.serve();
@@ -25,6 +24,21 @@ fn the_advice_keeps_the_commits_of_the_node_and_of_stock_durus() {
     hosts.type_in(0, &format!("{restore} --yes"));
     assert!(hosts.attempt(0, advice).is_err(), "the repeated advice must cut nothing off");
     assert_eq!(hosts.type_in(0, &get("2972")), "stock");
+}
+
+#[test]
+fn the_file_of_a_member_is_not_adopted_and_the_advice_brings_it_back() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let [_first, _second, third] = hosts.three_nodes();
+    hosts.type_in(2, &set("2972", "'cluster'"));
+    third.stop();
+    let file = "site-n3.packmaster/current.durus";
+    hosts.type_in(2, &set(file, "'stock'"));
+    let printed = hosts.refuses(2, &format!("packmaster shelf adopt {file}"), REFUSAL);
+    hosts.type_in(2, after(&printed, "so that the node can start: "));
+    let _third = hosts.start(2, "packmaster join --data site-n3.packmaster");
+    hosts.wait_healthy(2, 3);
+    assert_eq!(hosts.type_in(2, &get("2972")), "cluster");
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use anyhow::{Result, bail};
-use packmaster_core::datadir::identity;
+use packmaster_core::datadir::rescue::known_state;
 use packmaster_core::shelf::{self, Adopted, Shelf, ShelfError, TornTail};
 use packmaster_core::storage::Disk;
 use packmaster_core::storage::task::{CURRENT, generation_of};
@@ -19,9 +19,9 @@ pub fn add_hash_chain(file: &Path, cut_torn: bool) -> Result<()> {
     let disk = PosixDisk::new(dir).for_copies();
     // Kept open to the end, since it holds the lock of the file.
     let _open = disk.open(name)?;
-    let is_of_node =
-        disk.exists(identity::NAME)? && (name == CURRENT || generation_of(name).is_some());
-    if is_of_node && let Err(ShelfError::ForeignTail { offset, .. }) = Shelf::open(&disk, name) {
+    if is_of_node_among_others(dir, name)
+        && let Err(ShelfError::ForeignTail { offset, .. }) = Shelf::open(&disk, name)
+    {
         bail!("{}", stock_writes::advice(file, offset));
     }
     let adopted = match shelf::adopt(&disk, name) {
@@ -55,6 +55,13 @@ pub fn add_hash_chain(file: &Path, cut_torn: bool) -> Result<()> {
         );
     }
     Ok(())
+}
+
+/// The adopted file of a single node can begin a new cluster. A node with other members could not follow them with it.
+fn is_of_node_among_others(dir: &Path, name: &str) -> bool {
+    let state = || known_state(&PosixDisk::read_only(dir)).ok().flatten();
+    (name == CURRENT || generation_of(name).is_some())
+        && state().is_some_and(|state| state.members().count() > 1)
 }
 
 #[cfg(test)]
