@@ -47,7 +47,7 @@ impl World {
         let master = self.ledger.master().unwrap_or(0);
         let hand_over = ConfigSet { name: "pack.master".into(), value: "hand_over".into() };
         self.ask(master, Verb::ConfigSet(hand_over));
-        self.ask(master, Verb::Pack(Pack { verb: PackVerb::Start.into(), ..Pack::default() }));
+        self.ask(master, Verb::Pack(Pack { verb: PackVerb::Start.into() }));
         self.upload(&mut uploaders);
         self.waits.clients.clear();
     }

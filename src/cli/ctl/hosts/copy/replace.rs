@@ -66,8 +66,8 @@ fn replace(home: &EnrolmentDirectory, accepts_loss: bool) -> Result<Vec<String>>
     );
     let stopped = originals.iter().map(|original| check(home, original, accepts_loss));
     let stopped = stopped.collect::<Result<Vec<_>>>()?;
-    let missing = copy::missing_originals(home).into_iter().chain(copy::former_place(home));
-    let missing = missing.filter(|place| !place.has_metadata()).next_back();
+    let mut places = copy::missing_originals(home).into_iter().chain(copy::former_place(home));
+    let missing = places.rfind(|place| !place.has_metadata());
     copy::record_place(home, &originals)?;
     copy::record_as_stand_in(home);
     let mut lines = vec![format!("{path} has replaced its original.")];
