@@ -51,21 +51,17 @@ pub enum TailFetchGoal {
 #[derive(Serialize, Deserialize)]
 enum TailFetchStage {
     /// Asking for the common point, or whether the peer has the file.
-    Probing {
-        sent_at: Option<Now>,
-        sample_tips: Vec<Tip>,
-    },
+    Probing { sent_at: Option<Now>, sample_tips: Vec<Tip> },
     Fetching {
         sent_at: Option<Now>,
+        /// Where the last request has asked for data.
+        asked_offset: Option<u64>,
     },
     /// The disk is writing what was fetched. Then the next request follows.
     Writing,
     /// The last answer was useless, and the peer is asked again after `ms`. Until then all its answers are ignored.
     /// If every repeated answer caused another request, the number of requests would grow without limit.
-    Resting {
-        since: Now,
-        ms: u64,
-    },
+    Resting { since: Now, ms: u64 },
 }
 
 impl TailFetchStage {
@@ -212,7 +208,7 @@ impl TailFetch {
             return Some(TailFetchEnd::Reached);
         }
         let sent_at = match self.stage {
-            TailFetchStage::Probing { sent_at, .. } | TailFetchStage::Fetching { sent_at } => {
+            TailFetchStage::Probing { sent_at, .. } | TailFetchStage::Fetching { sent_at, .. } => {
                 sent_at
             }
             TailFetchStage::Writing => return None,
@@ -265,12 +261,13 @@ impl TailFetch {
                 let points = wire::encode_tips(points);
                 Kind::Probe(pb::Probe { id, generation, base_hash, points })
             }
-            TailFetchStage::Fetching { sent_at } => {
+            TailFetchStage::Fetching { sent_at, asked_offset } => {
                 *sent_at = Some(cx.now);
                 let pieces = cx.file.incoming_pieces();
                 let received =
                     self.next_transaction.map_or(0, |next| pieces.received_byte_count(&next));
                 let offset = cx.file.tip().offset + received;
+                *asked_offset = Some(offset);
                 let len = self.request_bytes as u32;
                 Kind::Fetch(pb::Fetch { id, generation, base_hash, offset, len })
             }
@@ -407,7 +404,7 @@ impl TailFetch {
         let len = if end.offset <= self.source_file_bytes { next.total_bytes() } else { None };
         let len = len.ok_or_else(|| format!("node {source_peer} has {end} after {point}"))?;
         self.next_transaction = Some(next);
-        self.stage.enter(TailFetchStage::Fetching { sent_at: None });
+        self.stage.enter(TailFetchStage::Fetching { sent_at: None, asked_offset: None });
         // The whole transaction may already be here, from appends or from an earlier fetch.
         if cx.file.incoming_pieces().received_byte_count(&next) != len {
             return Ok(self.poll(cx));
@@ -428,13 +425,18 @@ impl TailFetch {
             _ => return Ok(None),
         };
         let wanted = next.prev.offset + cx.file.incoming_pieces().received_byte_count(&next);
-        let TailFetchStage::Fetching { sent_at } = &mut self.stage else {
+        let TailFetchStage::Fetching { sent_at, asked_offset } = &mut self.stage else {
             // This node has stopped waiting for this answer.
             keep_late_reply_data(&next, reply, cx)?;
             return Ok(None);
         };
         if reply.offset != wanted {
-            return Ok(None);
+            if *asked_offset != Some(reply.offset) {
+                return Ok(None);
+            }
+            // Late appends of the last epoch have brought these bytes first, and perhaps all the others.
+            self.stage.enter(TailFetchStage::NEW_PROBE);
+            return Ok(self.poll(cx));
         }
         let after_ms = sent_at.take().map_or(0, |at| cx.now.since_ms(at));
         if reply.data.is_empty() {

@@ -160,6 +160,35 @@ fn a_long_transaction_is_fetched_in_pieces() {
     assert!(out.iter().any(is_append));
 }
 
+/// The former master's appends were still on their way, ahead of its answer.
+#[test]
+fn a_request_that_appends_have_overtaken_does_not_wait_for_its_timeout() {
+    let mut core = first_of_three(Arc::new(MemDisk::default()), NOW);
+    let own = core.cx.file.tip();
+    let end = Tip { epoch: Epoch(1), seq: own.seq.next(), offset: own.offset + 5000, ..own };
+    let id = fetch_floor(&mut core, end);
+    let found = Kind::ProbeReply(pb::ProbeReply {
+        id,
+        has_file: true,
+        r#match: Some(wire::encode_tip(&own)),
+        next: Some(wire::encode_tip(&end)),
+        file_len: end.offset,
+        ..pb::ProbeReply::default()
+    });
+    assert_eq!(fetches(&says(&mut core, NOW, 2, found.clone())), Some(own.offset));
+
+    let (generation, base_hash) = (core.cx.file.generation(), core.cx.file.base_hash());
+    let key = TransactionKey { generation, base_hash, prev: own, end };
+    core.cx.file.incoming_pieces_mut().add_piece(&key, 0, &[7; 900]).unwrap();
+    let data = Bytes::from_static(&[7; 520]);
+    let answer = Kind::FetchReply(pb::FetchReply { id, offset: own.offset, data });
+    assert_eq!(probes(&says(&mut core, NOW, 2, answer.clone())), 1);
+    assert_eq!(fetches(&says(&mut core, NOW, 2, found)), Some(own.offset + 900));
+
+    let after_duplicate = says(&mut core, NOW, 2, answer);
+    assert_eq!((probes(&after_duplicate), fetches(&after_duplicate)), (0, None));
+}
+
 fn at(ms: u64) -> Now {
     Now { mono_us: 1 + ms * 1000, wall_us: 1 }
 }
