@@ -1,7 +1,8 @@
 //! The attempts to make room that have failed since the last pack that succeeded.
 //!
 //! They are read from the history, so the leader, the master and the status agree on them, also after a restart. A
-//! cancelled pack counts, and so does a handover for room that soon follows another one. No other election does.
+//! cancelled pack counts, and so does a handover for room that soon follows another one, unless it is the answer
+//! to that cancelled pack. No other election does.
 
 use super::retry_pause::RetryPause;
 use crate::control::{AUTOMATIC, DecisionKind, HistoryEntry, State};
@@ -41,19 +42,22 @@ impl FailedPacks {
     fn in_history<'a>(history: impl Iterator<Item = &'a HistoryEntry>) -> FailedPacks {
         let mut failed = FailedPacks::default();
         let mut last_handover_us = None;
+        let mut last_kind = None;
         for entry in history {
+            let kind = entry.kind();
+            let follows_cancel = last_kind.replace(kind) == Some(DecisionKind::PackCancel);
             let is_repeated_handover = is_room_handover(entry)
                 && last_handover_us.replace(entry.wall_us).is_some_and(|last_us| {
                     entry.wall_us.abs_diff(last_us) < HANDOVER_REPEATED_WITHIN_US
                 })
                 && !mutant!(RoomHandoverNotCounted);
-            let kind = entry.kind();
             if kind == DecisionKind::Generation {
                 failed = FailedPacks::default();
                 last_handover_us = None;
             } else if kind == DecisionKind::PackCancel || is_repeated_handover {
+                let is_same_failure = is_repeated_handover && follows_cancel;
                 failed = FailedPacks {
-                    count: failed.count + 1,
+                    count: failed.count + u32::from(!is_same_failure),
                     last_number: entry.number,
                     last_wall_us: entry.wall_us,
                     is_last_a_handover: is_repeated_handover,
@@ -110,8 +114,10 @@ mod tests {
             (entry(Fence, AUTOMATIC, &for_room, 5), 1),
             (entry(Fence, AUTOMATIC, &for_room, 65), 1),
             (entry(PackCancel, AUTOMATIC, "", 66), 2),
-            (entry(Generation, AUTOMATIC, "", 67), 0),
-            (entry(Fence, AUTOMATIC, &for_room, 68), 0),
+            (entry(Fence, AUTOMATIC, &for_room, 67), 2),
+            (entry(Fence, AUTOMATIC, &for_room, 68), 3),
+            (entry(Generation, AUTOMATIC, "", 69), 0),
+            (entry(Fence, AUTOMATIC, &for_room, 70), 0),
         ];
         let mut history = Vec::new();
         for (entry, count) in entries_and_counts {
