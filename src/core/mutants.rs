@@ -428,6 +428,7 @@ mutants! {
     NeededVoterLeaves: "a voter leaves only while a majority of the remaining ones runs", "design";
     VoterLeavesStragglers: "a voter that is in sync leaves only while a majority of the remaining ones is in sync",
         "packmaster 0.7.0";
+    QuarantinedMasterGoesOn: "a master that learns that its disk was reset commits nothing more", "packmaster 0.7.0";
     OldVotersElect: "a started node judges by the others' voters, not by its own log, whether they need its vote",
         "design";
     OldMajorityAwaited: "a started node waits for a majority of the newest voters, not of those in its own log",

@@ -133,6 +133,10 @@ impl World {
             }
             self.count("member cut off for long");
         }
+        self.view_of(member)
+    }
+
+    fn view_of(&self, member: usize) -> AbsentMemberView {
         let disks = self.hosts.iter().map(|host| host.disk_uuid).collect();
         AbsentMemberView { member, applied: self.ledger.raft_committed(), disks }
     }
@@ -221,6 +225,14 @@ impl World {
             "violated AmnesiacSilent: {} ignores a claim about a disk that no command has replaced",
             name(node)
         );
+    }
+
+    /// `accuser` claims to know another disk of `node`, as a member from a history that the others have lost.
+    pub(super) fn accuse_from_lost_history(&mut self, node: usize, accuser: usize) {
+        let mut view = self.view_of(accuser);
+        view.disks[node] = [0xee; 16];
+        self.ledger.disk_damaged(node, DiskCondition::Damaged);
+        self.repeat_claims(&view, node);
     }
 
     /// Gives `node` heartbeats in the name of the absent member, for longer than it takes to accept a claim.

@@ -97,6 +97,7 @@ pub fn story_for(mutant: Mutant) -> Option<Story> {
         M::SuspectTakes | M::SuspectConfirms => {
             quarantine::a_quarantined_node_does_not_answer_its_master
         }
+        M::QuarantinedMasterGoesOn => quarantine::a_quarantined_master_commits_nothing,
         M::AmnesiaForgotten => quarantine::a_quarantine_outlives_a_restart,
         M::LeadGivenToAnyVoter => members::a_leaving_leader_hands_over_to_a_voter_that_has_the_log,
         M::ResentWithoutEnd | M::SuspectsSentTogether => memory::a_commit_kills_only_a_few_masters,

@@ -46,6 +46,32 @@ scenario!(
     }
 );
 
+scenario!(
+    /// While the accuser is down, the others cannot elect a successor.
+    #[seeds(10, may_miss = 0)]
+    fn a_quarantined_master_commits_nothing(setup: &mut Setup) {
+        let cluster = setup.start_voters(3);
+        cluster.commit(4);
+        let [master, slave, accuser] = cluster.master_and_slaves();
+        cluster.kill(accuser);
+        cluster.pass(EXPIRY);
+        cluster.commit(2);
+        cluster.accuse(master, accuser);
+        cluster.expect("the master is quarantined", !cluster.ledger().says(master).counts);
+
+        let before = cluster.acknowledged_commits();
+        cluster.begin_commit_of_new_client(slave, 0);
+        cluster.pass(EXPIRY);
+        cluster.require(
+            cluster.acknowledged_commits() == before,
+            "violated AmnesiacSilent: a quarantined master has acknowledged a commit",
+        );
+        cluster.bring_back(accuser);
+        cluster.commit(2);
+        cluster.wait_for_equal_files();
+    }
+);
+
 /// Returns a node that is quarantined, and hears only the master.
 fn quarantine_a_slave(cluster: &mut Scenario) -> usize {
     cluster.commit(6);

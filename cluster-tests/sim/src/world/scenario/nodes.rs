@@ -206,6 +206,11 @@ impl Scenario {
         self.world.roll_back(node, image);
     }
 
+    /// `accuser`, which is down, claims that the node's disk is not the one that it knows.
+    pub fn accuse(&mut self, node: usize, accuser: usize) {
+        self.world.accuse_from_lost_history(node, accuser);
+    }
+
     /// The time of the next event, if the node's disk then begins tasks among which is a cut.
     fn cut_back_us(&self, node: usize) -> Option<u64> {
         let (&(at_us, _), event) = self.world.queue.first_key_value()?;

@@ -4,7 +4,8 @@
 //! Elected --start_epoch--> Starting --open_epoch--> Open
 //! ```
 //!
-//! There is no way back. A promise of a later epoch drops the `Master` in any phase (`promise`).
+//! There is no way back. A promise of a later epoch drops the `Master` in any phase (`promise`), and so does a
+//! quarantine.
 
 pub mod replicator;
 #[cfg(test)]
@@ -117,10 +118,25 @@ impl Starting {
     }
 }
 
+impl Role {
+    /// A master counts its own disk for every commit, so it must stop when that disk no longer counts.
+    fn resign_if_quarantined(&mut self, cx: &mut Context) {
+        let Role::Master(master) = self else { return };
+        if voter::may(Act::Serve, cx) || mutant!(QuarantinedMasterGoesOn) {
+            return;
+        }
+        slog::info!(cx.log, "no longer master: this node is quarantined"; "epoch" => master.epoch().0);
+        *self = Role::None;
+        cx.emit(Event::Fenced);
+        cx.request_heartbeat();
+    }
+}
+
 // The only two functions that change the phase.
 impl Role {
     /// Starts the epoch once an elected node has all the required data. Then does all periodic work of a master.
     pub fn poll_master(&mut self, is_fetching: bool, cx: &mut Context) {
+        self.resign_if_quarantined(cx);
         if let Role::Master(Master { epoch, voters, phase, .. }) = self
             && let Phase::Elected(elected) = phase
             && elected.check_ready_to_start_epoch(is_fetching, cx)
