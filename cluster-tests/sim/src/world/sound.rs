@@ -38,6 +38,8 @@ pub(super) struct DamageRecoveryCheckState {
     is_enough: bool,
     /// For each node with a damaged file, the last bytes of that file.
     ends: BTreeMap<usize, Vec<u8>>,
+    /// For each such node, the wrong bytes by their offsets.
+    wrong_bytes: BTreeMap<usize, Vec<(usize, u8)>>,
     /// The open request for a status, and the answer.
     asked: Option<u64>,
     status: Option<Value>,
@@ -169,6 +171,8 @@ impl World {
             let bytes = disk_state.durable_file("current.durus").expect("just read").durable();
             let end = file.last().end;
             self.soundness.ends.insert(node, bytes[end - 40..end].to_vec());
+            let wrong_bytes = file.flips.keys().map(|at| (*at, bytes[*at])).collect();
+            self.soundness.wrong_bytes.insert(node, wrong_bytes);
             drop(disk_state);
             self.hosts[node].damaged = true;
             self.hosts[node].damage_unseen = true;
@@ -180,6 +184,14 @@ impl World {
             ));
             self.look(node);
         }
+    }
+
+    /// Whether the node's file still has a byte that `spoil` has changed. With a saved index, such a node starts.
+    pub(super) fn is_still_spoiled(&self, node: usize) -> bool {
+        let Some(wrong_bytes) = self.soundness.wrong_bytes.get(&node) else { return false };
+        let disk_state = self.hosts[node].medium.lock();
+        let Some(file) = disk_state.durable_file("current.durus") else { return false };
+        wrong_bytes.iter().any(|(at, byte)| file.durable().get(*at) == Some(byte))
     }
 
     /// Whether the voters whose files can be reconstructed suffice to elect a master.

@@ -102,6 +102,7 @@ impl World {
             && !host.stopping
             && host.forge == 0
             && is_disk_fine
+            && !self.is_still_spoiled(node)
             && is_fast
             && (has_data || self.ledger.is_witness(node))
     }
