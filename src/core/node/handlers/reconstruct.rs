@@ -430,6 +430,7 @@ impl FileReconstructor {
             "blocks" => blocks.len());
         cx.damage.count_as_repaired(target_file.generation(), blocks.iter().copied());
         cx.damage.mark_blocks_intact(target_file.generation(), blocks.iter().copied(), cx.now);
+        cx.file.allow_block_listing(target_file.generation());
         cx.damage.make_all_repairs_due(cx.now);
         cx.emit(Event::Repaired);
         self.stop_reconstruction(cx);

@@ -23,7 +23,7 @@ use crate::node::state::{
 use crate::pack::blocks::{HashBlocksJob, ReadBlockJob};
 use crate::pack::{BaseBlockHashes, Job, JobOutcome, JobResult};
 use crate::replication::{points, wire};
-use crate::shelf::Shelf;
+use crate::shelf::{DamageReportingError, Shelf};
 use crate::types::{Generation, NodeId, Seq, Tip};
 
 /// Number of reads for other nodes that run at once, and of those that wait. A node has only a few requests open at a
@@ -73,6 +73,19 @@ fn on_block_hashes_computed(generation: Generation, blocks: BaseBlockHashes, cx:
         return;
     }
     cx.file.set_block_list_state(generation, base, BlockListState::Here(Arc::new(blocks)));
+}
+
+fn on_block_listing_failed(
+    generation: Generation,
+    error: &impl DamageReportingError,
+    cx: &mut Context,
+) {
+    match cx.file.block_hash_lists().get(&generation) {
+        Some(&(base, _)) if error.doubted().is_some() => {
+            cx.file.set_block_list_state(generation, base, BlockListState::Unreadable);
+        }
+        _ => cx.file.drop_block_list(generation),
+    }
 }
 
 impl FileServer {
@@ -169,7 +182,7 @@ impl FileServer {
                         list.hashes = blocks.part(request.first, HASHES_PER_MESSAGE);
                     }
                     Some((_, BlockListState::Counting { .. })) => list.counting = true,
-                    Some((_, BlockListState::Damaged(_))) => {}
+                    Some((_, BlockListState::Damaged(_) | BlockListState::Unreadable)) => {}
                     None => {
                         list.counting = true;
                         let work = HashBlocksJob::new(name, base_len, cx.setup.block_bytes);
@@ -214,7 +227,7 @@ impl FileServer {
             Ok(JobOutcome::Listed(blocks)) => on_block_hashes_computed(generation, blocks, cx),
             Ok(_) => {}
             Err(error) => {
-                cx.file.drop_block_list(generation);
+                on_block_listing_failed(generation, &error, cx);
                 slog::warn!(cx.log, "the blocks of a base can't be listed";
                     "generation" => generation.0, "error" => %error);
             }

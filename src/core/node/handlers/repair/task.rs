@@ -294,6 +294,7 @@ impl BlockRepair {
             "blocks" => case.block_lengths.len(), "from" => from.map(|id| id.0), "how" => how);
         // Everything else that these hashes cover is right, too.
         cx.damage.mark_blocks_intact(case.generation, case.block_lengths.into_keys(), cx.now);
+        cx.file.allow_block_listing(case.generation);
         cx.emit(Event::Repaired);
     }
 

@@ -47,6 +47,8 @@ pub enum BlockListState {
     Here(Arc<BaseBlockHashes>),
     /// This node's own base does not have the agreed blocks.
     Damaged(BaseBlockHashes),
+    /// The job has met a damaged block. Another one would too, until that is repaired.
+    Unreadable,
 }
 
 impl LocalFile {
@@ -93,6 +95,13 @@ impl LocalFile {
 
     pub fn drop_block_list(&mut self, generation: Generation) {
         self.block_hash_lists.remove(&generation);
+    }
+
+    /// Blocks of this generation were repaired, so its list may be computed now.
+    pub fn allow_block_listing(&mut self, generation: Generation) {
+        if let Some((_, BlockListState::Unreadable)) = self.block_hash_lists.get(&generation) {
+            self.drop_block_list(generation);
+        }
     }
 
     pub fn add_old_shelf(&mut self, generation: Generation, shelf: Shelf) {
