@@ -266,6 +266,20 @@ impl EarlierRestoreSeqs {
         }
         seq > newest
     }
+
+    /// The first transaction of the restore of a file from which the state after `state` descends, or 0. What commits
+    /// that file had is unknown.
+    fn uploaded_origin_of(&self, state: Seq) -> Seq {
+        let mut newest = state;
+        for &(first, restored) in &self.0 {
+            if first <= newest && restored == Seq(0) {
+                return first;
+            } else if first <= newest {
+                newest = restored;
+            }
+        }
+        Seq(0)
+    }
 }
 
 /// The commits in this node's files that a restore to a seq would discard, or a list of the commits after a time.
@@ -279,9 +293,12 @@ fn summarize_commits_after(
     // If an earlier restore discarded the target state, that state may also lack present commits with lower seqs.
     let is_state_discarded = state.is_some_and(|seq| restores.is_commit_discarded(seq));
     let after = if is_state_discarded { Moment::Seq(Seq(0)) } else { after };
+    let origin = state.map(|state| restores.uploaded_origin_of(state));
     let is_unaffected = |seq| {
         state.is_some_and(|state| {
-            restores.is_commit_discarded(seq) || !restores.is_not_in_history_of(state, seq)
+            restores.is_commit_discarded(seq)
+                || !restores.is_not_in_history_of(state, seq)
+                || origin.is_some_and(|origin| seq < origin)
         })
     };
     let newest_first = &files.files_newest_first;
@@ -289,6 +306,8 @@ fn summarize_commits_after(
         let leads_further_back = restores.0.iter().any(|(_, restored)| *restored < oldest.seq);
         commits.is_incomplete = after.is_before(&oldest) && (state.is_none() || leads_further_back);
     }
+    commits.is_incomplete |=
+        origin.is_some_and(|origin| origin != restores.uploaded_origin_of(Seq(u64::MAX)));
     let mut in_present_state = 0;
     let mut covered_up_to = None;
     for (nth, file) in newest_first.iter().enumerate().rev() {
@@ -358,5 +377,13 @@ mod tests {
         assert_eq!(given_up(&[(5, 2)]), [3, 4]);
         assert_eq!(given_up(&[(8, 4), (5, 2)]), [5, 6, 7]);
         assert_eq!(given_up(&[(8, 6), (5, 2)]), [3, 4, 7]);
+    }
+
+    #[test]
+    fn a_state_descends_from_a_restored_file_unless_that_restore_was_taken_back() {
+        let restores =
+            EarlierRestoreSeqs(vec![(Seq(11), Seq(6)), (Seq(8), Seq(4)), (Seq(5), Seq(0))]);
+        let origins = [4, 5, 7, 8, 10, 11].map(|state| restores.uploaded_origin_of(Seq(state)).0);
+        assert_eq!(origins, [0, 5, 5, 0, 0, 5]);
     }
 }
