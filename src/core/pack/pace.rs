@@ -50,7 +50,8 @@ pub(crate) struct Chase {
     /// The rate has allowed the gap to shrink to this many bytes.
     allowed_gap_bytes: u64,
     pass_began_at: Now,
-    least_gap_bytes: u64,
+    /// The least sum of the gap and the file's length. It falls while the work is twice as fast as the clients.
+    least_sum_bytes: u64,
     gained_at: Now,
     is_losing: bool,
 }
@@ -60,7 +61,7 @@ impl Chase {
         Chase {
             allowed_gap_bytes: u64::MAX,
             pass_began_at: now,
-            least_gap_bytes: u64::MAX,
+            least_sum_bytes: u64::MAX,
             gained_at: now,
             is_losing: false,
         }
@@ -85,14 +86,16 @@ impl Chase {
         now.since_ms(self.pass_began_at)
     }
 
-    pub fn note_gap(&mut self, gap_bytes: u64, now: Now) {
-        if gap_bytes < self.least_gap_bytes || gap_bytes == 0 {
-            (self.least_gap_bytes, self.gained_at) = (gap_bytes, now);
+    /// The gap must shrink by more than the clients add to `file_bytes`. A smaller gain could take any time.
+    pub fn note_gap(&mut self, gap_bytes: u64, file_bytes: u64, now: Now) {
+        let sum_bytes = gap_bytes.saturating_add(file_bytes);
+        if sum_bytes < self.least_sum_bytes || gap_bytes == 0 {
+            (self.least_sum_bytes, self.gained_at) = (sum_bytes, now);
         }
         self.is_losing |= now.since_ms(self.gained_at) >= CHASE_LOSES_AFTER_MS;
     }
 
-    /// Whether the gap has once failed to shrink. The jobs of this chase then run at normal priority.
+    /// Whether the gap has once shrunk too slowly. The jobs of this chase then run at normal priority.
     pub fn is_losing(&self) -> bool {
         self.is_losing && !mutant!(LosingJobStarves)
     }
@@ -156,11 +159,22 @@ mod tests {
     fn a_chase_loses_if_its_gap_does_not_shrink() {
         let mut chase = Chase::new(at(0));
         for tenth in 0..50 {
-            chase.note_gap(10_000 - 100 * tenth + 500 * (tenth % 2), at(100 * tenth));
+            chase.note_gap(10_000 - 100 * tenth + 500 * (tenth % 2), 20_000, at(100 * tenth));
         }
         assert!(!chase.is_losing());
-        chase.note_gap(6000, at(5000 + CHASE_LOSES_AFTER_MS));
+        chase.note_gap(6000, 20_000, at(5000 + CHASE_LOSES_AFTER_MS));
         assert!(chase.is_losing());
+    }
+
+    #[test]
+    fn a_chase_loses_if_it_gains_less_than_the_clients_add() {
+        for (added_bytes, is_losing) in [(90, false), (110, true)] {
+            let mut chase = Chase::new(at(0));
+            for tenth in 0..50 {
+                chase.note_gap(10_000 - 100 * tenth, 20_000 + added_bytes * tenth, at(100 * tenth));
+            }
+            assert_eq!(chase.is_losing(), is_losing);
+        }
     }
 
     #[test]

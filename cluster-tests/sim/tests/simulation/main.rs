@@ -99,7 +99,7 @@ const REMEMBERED: [(u64, &str); 16] = [
 ];
 
 /// The same for `Options::of_long_run`, which the soak uses.
-const SOAKED: [(u64, &str); 23] = [
+const SOAKED: [(u64, &str); 24] = [
     (1519, "a late registration of a proxy revoked oids that its own client had claimed"),
     (1630, "the checker took the history from a node that lacked the last epoch start"),
     (2083, "nobody ended a pause after a node that had just started had refused to"),
@@ -138,6 +138,7 @@ const SOAKED: [(u64, &str); 23] = [
         "after one failed write of a restore's base, a node fetched what it could have built",
     ),
     (27010401883, "a proxy that was reloaded while there was no master woke up without end"),
+    (27010900170, "a starved job that was barely faster than the clients kept its low priority"),
 ];
 
 /// In the long run. Before a change of the protocol is taken, `every_fault_and_rare_branch_occurs` runs more of them.

@@ -220,7 +220,7 @@ pub fn poll_rechain(cx: &mut Context) {
 /// Like `poll_rechain`, for a caller that looks at the result itself.
 pub fn rechain_if_due(cx: &mut Context) {
     let Some(next) = &mut cx.file.next_file else { return };
-    next.chase.note_gap(next.gap_bytes(&cx.file.shelf), cx.now);
+    next.chase.note_gap(next.gap_bytes(&cx.file.shelf), cx.file.shelf.tip().offset, cx.now);
     if rechain_due_us(cx).is_some_and(|due_us| due_us > cx.now.mono_us) {
         return;
     }

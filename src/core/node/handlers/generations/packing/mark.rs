@@ -144,7 +144,8 @@ impl PackRun {
         if let MarkState::Running { extension: Some(extension), .. } = &mut self.mark_state {
             let read_offset = (extension.from_offset + self.job_progress.processed_bytes)
                 .min(extension.to_offset);
-            extension.chase.note_gap(cx.file.tip().offset.saturating_sub(read_offset), cx.now);
+            let file_bytes = cx.file.tip().offset;
+            extension.chase.note_gap(file_bytes.saturating_sub(read_offset), file_bytes, cx.now);
         }
     }
 
