@@ -67,6 +67,7 @@ class Cluster:
             self.db1.run("packmaster ctl promote n1")
         invitation = self.db1.run("packmaster invite --proxy")
         samples["join-proxy"] = self.start(self.app, join_command(invitation)).wait_for_text("Ready")
+        wait_for("the proxy in the status", lambda: "proxies 1 connected" in self.db1.run("packmaster status"))
         samples["copy-ca-key"] = self.db1.run("packmaster ctl authority --copy-to n2")
         self.wait_healthy()
         return samples
