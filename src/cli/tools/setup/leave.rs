@@ -147,12 +147,12 @@ fn dissolve_cluster_and_export(args: &Args) -> Result<()> {
 fn print_cleanup_commands(home: &EnrolmentDirectory, leftovers: Leftovers) {
     let mut leftovers = leftovers.into_cleanup_commands();
     if let Some(unit) = SystemdUnit::find_for_directory(home) {
-        let command = unit.removal_command();
-        leftovers.insert(0, format!("{command}; on this host, where it no longer starts"));
+        let command = unit.service_command_line(&format!("--remove {}", quoted_path(home.path())));
+        leftovers.insert(0, format!("{command}  # on this host, where it no longer starts"));
     }
     if !leftovers.is_empty() {
         outln!(
-            "\nData directories stay until you delete them. To clean up the rest:\n  {}",
+            "\nData directories stay until you delete them. To delete the services and their environment files:\n  {}",
             leftovers.join("\n  ")
         );
     }
