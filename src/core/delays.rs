@@ -249,7 +249,7 @@ pub const BUILDER_PATIENCE_MS: u64 = 3_600_000;
 pub const HOLD_COMMITS_MS: u64 = 300;
 /// After `HOLD_COMMITS_MS` has run out, the master tries again after this long.
 pub const HOLD_COMMITS_AGAIN_MS: u64 = 2000;
-/// A job that chases the clients gets normal priority if it has not been twice as fast as they for this long.
+/// A job that chases the clients gets normal priority after this long at less than twice their speed.
 pub(crate) const CHASE_LOSES_AFTER_MS: u64 = 1000;
 /// A node keeps up with the clients while a pass of re-chaining takes no longer than this and a few syncs.
 pub(crate) const SHORT_PASS_MS: u64 = 100;

@@ -1,8 +1,8 @@
 //! The attempts to make room that have failed since the last pack that succeeded.
 //!
 //! They are read from the history, so the leader, the master and the status agree on them, also after a restart. A
-//! cancelled pack counts, and so does a handover for room that soon follows another one, unless it is the answer
-//! to that cancelled pack. No other election does.
+//! cancelled pack counts, and so does a handover for room that soon follows another one. A cancelled pack and the
+//! handover right after it count as one. No other election counts.
 
 use super::retry_pause::RetryPause;
 use crate::control::{AUTOMATIC, DecisionKind, HistoryEntry, State};

@@ -267,8 +267,8 @@ impl EarlierRestoreSeqs {
         seq > newest
     }
 
-    /// The first transaction of the restore of a file from which the state after `state` descends, or 0. What commits
-    /// that file had is unknown.
+    /// If the state after `state` descends from an uploaded file, the first transaction of that restore; otherwise 0.
+    /// The nodes do not know which commits such a file had.
     fn uploaded_origin_of(&self, state: Seq) -> Seq {
         let mut newest = state;
         for &(first, restored) in &self.0 {
