@@ -13,7 +13,9 @@ use crate::child::Limited;
 use crate::{permit, stock};
 
 /// The version and the commit of the last release before this one. To be changed after each release.
-pub const PREVIOUS: (&str, &str) = ("0.7.0", "cbf38572e6ffc2500239361549a8c69f161c4d78");
+pub const PREVIOUS: (&str, &str) = ("0.8.0", "5c4a6de31ee2cd9c1e97dc1988ca4d0d3dc198b5");
+/// The release that wrote the first records of copies, known voters of proxies, and writers of archives.
+pub const RELEASE_0_7: (&str, &str) = ("0.7.0", "cbf38572e6ffc2500239361549a8c69f161c4d78");
 /// The last release whose proxies send large commits without announcing them.
 pub const RELEASE_0_6: (&str, &str) = ("0.6.0", "3382f416d422e7658eec35f516b5d8e11d288c36");
 /// The last release whose nodes do not know that a backup can be refused for lack of space.

@@ -5,7 +5,8 @@ use std::path::Path;
 use std::process::{Command, Output};
 
 use cluster_tests::binary::{
-    PREVIOUS, RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, packmaster, release,
+    PREVIOUS, RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7,
+    packmaster, release,
 };
 use cluster_tests::child::Limited;
 use cluster_tests::client::Client;
@@ -183,6 +184,12 @@ for name, it in [*vars(packmaster).items(), *vars(packmaster.testing).items()]:
 #[ignore = "the long run"]
 fn long_run_what_the_previous_release_has_stored_opens_whole() {
     opens_whole(PREVIOUS);
+}
+
+#[test]
+#[ignore = "the long run"]
+fn long_run_what_release_0_7_has_stored_opens_whole() {
+    opens_whole(RELEASE_0_7);
 }
 
 #[test]
