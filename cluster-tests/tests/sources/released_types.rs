@@ -1,4 +1,4 @@
-//! The exported enums of 0.7.0, and its structs that a program can build with a literal, as exhaustive patterns.
+//! The exported enums of 0.8.0, and its structs that a program can build with a literal, as exhaustive patterns.
 //!
 //! If this file does not compile, a released type has gained or lost a field or a variant, and programs that use the
 //! library break in the same way. Do not change the lists: put what is new into a type that is not exported.
