@@ -14,6 +14,7 @@ mod host;
 mod join;
 mod limits;
 pub mod memory;
+mod mounts;
 mod networks;
 mod otlp;
 mod ports;

@@ -113,6 +113,9 @@ fn entries(directory: PathBuf) -> impl Iterator<Item = PathBuf> {
 /// A line of the mount table.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Mount {
+    pub id: u32,
+    /// The id of the mount in which the mount point lies.
+    pub parent_id: u32,
     /// The major and minor number of the file system. On Btrfs, `stat` gives each subvolume other numbers.
     pub device: (u32, u32),
     /// What is mounted, as a path within its file system. A bind mount shows only a part of that.
@@ -126,7 +129,7 @@ pub(crate) struct Mount {
 
 /// The mounts that this process sees.
 pub(crate) fn mounts() -> Vec<Mount> {
-    parse_mounts(&read_text("/proc/self/mountinfo").unwrap_or_default())
+    parse_mounts(&read_table("/proc/self/mountinfo"))
 }
 
 /// Parses the text of proc_pid_mountinfo(5), and skips lines of another form.
@@ -137,10 +140,14 @@ pub(crate) fn parse_mounts(table: &str) -> Vec<Mount> {
 fn parse_mount(line: &str) -> Option<Mount> {
     // The number of fields before the dash varies. The source, which follows the type, may be empty.
     let (of_mount, of_file_system) = line.split_once(" - ")?;
-    let (major, minor) = of_mount.split(' ').nth(2)?.split_once(':')?;
-    let mut paths = of_mount.split(' ').skip(3).map(decode_path);
+    let mut fields = of_mount.split(' ');
+    let (id, parent_id) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
+    let (major, minor) = fields.next()?.split_once(':')?;
+    let mut paths = fields.map(decode_path);
     let mut words = of_file_system.split(' ');
     Some(Mount {
+        id,
+        parent_id,
         device: (major.parse().ok()?, minor.parse().ok()?),
         root: paths.next()?,
         mount_point: paths.next()?,
@@ -150,18 +157,24 @@ fn parse_mount(line: &str) -> Option<Mount> {
 }
 
 /// The mount table in the format of fstab(5), which the released field `HostSystemFiles::mounts` has.
-pub(crate) fn mounts_as_fstab() -> Option<String> {
-    read_text("/proc/self/mounts")
+pub(crate) fn mounts_as_fstab() -> String {
+    read_table("/proc/self/mounts")
 }
 
-/// The mount points of a table in the format of fstab(5).
-pub(crate) fn mount_points_in_fstab(table: &str) -> Vec<PathBuf> {
-    let lines = table.lines().map(str::trim).filter(|line| !line.starts_with('#'));
-    lines.filter_map(|line| line.split_whitespace().nth(1)).map(decode_path).collect()
+/// Reads a table of the system, which need not be UTF-8. Other bytes get the escapes of `decode_path`. An unreadable
+/// file counts as empty.
+pub(crate) fn read_table(path: impl AsRef<Path>) -> String {
+    let mut text = String::new();
+    for chunk in fs::read(path).unwrap_or_default().utf8_chunks() {
+        text += chunk.valid();
+        text.extend(chunk.invalid().iter().map(|byte| format!("\\{byte:03o}")));
+    }
+    text
 }
 
-/// Both formats write a space, a tab, a newline or a backslash in a path as a backslash and three octal digits.
-fn decode_path(field: &str) -> PathBuf {
+/// The mount table and fstab(5) write a space, a tab, a newline or a backslash in a path as a backslash and three
+/// octal digits.
+pub(crate) fn decode_path(field: &str) -> PathBuf {
     let mut path = Vec::new();
     let mut rest = field.as_bytes();
     loop {
@@ -183,6 +196,8 @@ mod tests {
 
     fn mount(root: &str, mount_point: &str, file_system: &str, options: &str) -> Mount {
         Mount {
+            id: 21,
+            parent_id: 1,
             device: (8, 1),
             root: root.into(),
             mount_point: mount_point.into(),
@@ -198,8 +213,8 @@ mod tests {
             23 21 8:1 / /cg rw - cgroup  rw,memory\n";
         let wanted = [
             mount("/", "/", "ext4", "rw,discard"),
-            mount("/a b", "/c - d", "ext4", "rw"),
-            mount("/", "/cg", "cgroup", "rw,memory"),
+            Mount { id: 22, parent_id: 21, ..mount("/a b", "/c - d", "ext4", "rw") },
+            Mount { id: 23, parent_id: 21, ..mount("/", "/cg", "cgroup", "rw,memory") },
         ];
         assert_eq!(parse_mounts(table), wanted);
     }
@@ -207,7 +222,7 @@ mod tests {
     #[test]
     fn lines_of_another_form_are_skipped() {
         let table =
-            "\n21 1 8:1 / / rw\n22 1 8:1 / - ext4 /dev/a rw\n23 1 8:1 / /tmp rw - tmpfs tmpfs rw\n";
+            "\n21 1 8:1 / / rw\n22 1 8:1 / - ext4 /dev/a rw\n21 1 8:1 / /tmp rw - tmpfs tmpfs rw\n";
         assert_eq!(parse_mounts(table), [mount("/", "/tmp", "tmpfs", "rw")]);
     }
 
@@ -222,10 +237,13 @@ mod tests {
     }
 
     #[test]
-    fn fstab_has_comments_and_any_white_space() {
-        let table =
-            " # /dev/c /old\n\nUUID=1\t/  ext4 defaults 0 1\n/dev/b /big\\040disk ext4 rw 0 2\n";
-        assert_eq!(mount_points_in_fstab(table), ["/", "/big disk"].map(PathBuf::from));
+    fn a_table_may_have_bytes_that_are_not_utf_8() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, b"/gr\xfc\xc3\xa4n").unwrap();
+        assert_eq!(
+            decode_path(&read_table(&file)).into_os_string().into_vec(),
+            b"/gr\xfc\xc3\xa4n"
+        );
     }
 
     #[test]

@@ -1,13 +1,10 @@
 //! Checks a configuration against this host. `config check` and the start of a node use the same checks.
 
-use std::fs;
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
 
-use super::{Config, Tls, host_and_port};
-use crate::procfs::{self, mount_points_in_fstab};
+use super::{Config, Tls, host_and_port, mounts};
+use crate::procfs;
 use crate::security::{PemFilePaths, Role};
-use crate::system::follow_links;
 
 use HostConfigProblem::{Odd, Wrong};
 
@@ -28,29 +25,16 @@ pub struct HostSystemFiles {
 
 impl HostSystemFiles {
     pub fn this() -> HostSystemFiles {
-        let read = |path| fs::read_to_string(path).unwrap_or_default();
         HostSystemFiles {
-            hosts: read("/etc/hosts"),
-            fstab: read("/etc/fstab"),
-            mounts: procfs::mounts_as_fstab().unwrap_or_default(),
+            hosts: procfs::read_table("/etc/hosts"),
+            fstab: procfs::read_table("/etc/fstab"),
+            mounts: mounts::real_mounts_as_fstab(),
         }
     }
 
     /// The name of this host. It is not read from /proc/sys, which the systemd units hide.
     pub fn name() -> String {
         nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned()
-    }
-
-    /// The innermost mount point of /etc/fstab above `path`, if it has nothing mounted. Links are followed.
-    pub(crate) fn unmounted_mount_point(&self, path: &Path) -> Option<PathBuf> {
-        let mounted = mount_points_in_fstab(&self.mounts);
-        let path = follow_links(path);
-        let points =
-            mount_points_in_fstab(&self.fstab).into_iter().filter(|point| point.is_absolute());
-        let above =
-            points.map(|point| follow_links(&point)).filter(|point| path.starts_with(point));
-        let innermost = above.max_by_key(|point| point.components().count())?;
-        (!mounted.is_empty() && !mounted.contains(&innermost)).then_some(innermost)
     }
 
     fn lookup_in_hosts_file(&self, name: &str) -> Option<IpAddr> {
@@ -205,7 +189,9 @@ impl Config {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
     use std::os::unix::fs::PermissionsExt;
+    use std::path::Path;
 
     use super::*;
     use crate::config::EXAMPLE;
@@ -273,33 +259,6 @@ mod tests {
         one(&findings(mounted, no_dir), "wrong: log.file: there is no directory /no/such/dir");
         let relative = |config: &mut Config| config.log.file = Some("log".into());
         one(&findings(mounted, relative), "odd: log.file: log is a relative path");
-    }
-
-    #[test]
-    fn the_innermost_mount_point_counts_after_links_are_followed() {
-        let top = tempfile::tempdir().unwrap();
-        let top = top.path().canonicalize().unwrap();
-        fs::create_dir_all(top.join("var/srv")).unwrap();
-        for (link, target) in
-            [("srv", "var/srv"), ("data", "mnt/large/../large/shop"), ("loop", "loop")]
-        {
-            std::os::unix::fs::symlink(target, top.join(link)).unwrap();
-        }
-        let table = |points: &[&str]| {
-            String::from_iter(
-                points.iter().map(|it| format!("x {}/{it} ext4 rw 0 0\n", top.display())),
-            )
-        };
-        let unmounted = |mounted: &[&str], path: &str| {
-            let fstab = table(&["srv", "mnt", "mnt/large", "loop"]);
-            let host = HostSystemFiles { hosts: String::new(), fstab, mounts: table(mounted) };
-            host.unmounted_mount_point(&top.join(path))
-        };
-        for path in ["srv/shop", "var/srv/shop", "mnt/large/shop", "data"] {
-            assert_eq!(unmounted(&["var/srv", "mnt/large"], path), None, "{path}");
-        }
-        assert_eq!(unmounted(&["mnt"], "srv/shop"), Some(top.join("var/srv")));
-        assert_eq!(unmounted(&["mnt"], "data"), Some(top.join("mnt/large")));
     }
 
     #[test]
