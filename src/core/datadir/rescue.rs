@@ -15,30 +15,17 @@ use prost::Message;
 use slog::{Logger, info, warn};
 
 use super::identity::{DiskIdentity, IdentityError};
-use super::{founders, identity};
+use super::{files, founders, identity};
 use crate::control::{COMMAND_LEVEL, GenerationRecord, State, StateError};
 use crate::raft::{RaftLog, RaftLogError};
 use crate::replication::wire::Position;
 use crate::shelf::{OpenedShelf, Shelf, ShelfError};
-use crate::storage::task::{AMNESIAC, CONFIRMED, CURRENT, RECOVERING, REJOINING, generation_of};
+use crate::storage::task::{CURRENT, generation_of};
 use crate::storage::{Disk, DiskError, crc, promise, synced, whole};
 use crate::types::{Epoch, NodeId, Seq};
 
 /// The name of the file with the decision: a `Rescue`, and its CRC32C in 4 bytes.
 const NAME: &str = "rescue";
-/// Files of the old cluster that must not count in the new one.
-const OLD_CLUSTER_FILE_NAMES: [&str; 10] = [
-    "raft-a.log",
-    "raft-b.log",
-    promise::NAME,
-    identity::NAME,
-    identity::COPY_NAME,
-    founders::MEMBERS,
-    RECOVERING,
-    REJOINING,
-    AMNESIAC,
-    CONFIRMED,
-];
 /// Added to the greatest term and index of the old Raft log.
 const RAFT_TERM_AND_INDEX_MARGIN: u64 = 1000;
 
@@ -207,12 +194,8 @@ fn move_old_cluster_aside(
     for name in data_files.filter(is_later) {
         disk.rename(&name, &format!("{prefix}{name}"))?;
     }
-    if disk.read_link(CURRENT)?.as_ref() == Some(&rescue.file) {
-        // The record of the synced length stays true for this file. Without it, startup would rewrite the whole file.
-        move_files_aside(disk, &OLD_CLUSTER_FILE_NAMES, rescue)?;
-    } else {
-        move_metadata_files_aside(disk, rescue)?;
-    }
+    let keeps_current_file = disk.read_link(CURRENT)?.as_ref() == Some(&rescue.file);
+    move_files_aside(disk, &files::set_aside_in_rescue(keeps_current_file), rescue)?;
     Ok(write_decision(disk, &Rescue { is_aside: true, ..rescue.clone() })?)
 }
 
@@ -228,7 +211,7 @@ pub fn check_identity(disk: &dyn Disk, me: &RescueNodeConfig) -> Result<(), Resc
 
 /// Durably puts aside all that the directory remembers of the old cluster, except for its data.
 pub fn move_metadata_files_aside(disk: &dyn Disk, rescue: &Rescue) -> Result<(), DiskError> {
-    move_files_aside(disk, &[&OLD_CLUSTER_FILE_NAMES[..], &[synced::SYNCED]].concat(), rescue)
+    move_files_aside(disk, &files::set_aside_in_rescue(false), rescue)
 }
 
 fn move_files_aside(disk: &dyn Disk, names: &[&str], rescue: &Rescue) -> Result<(), DiskError> {

@@ -8,9 +8,9 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use packmaster_core::admin::status::authority::CA_DIRECTORY_NAME;
 use packmaster_core::control::ARCHIVE;
-use packmaster_core::storage::task::{CURRENT, FIRST, generation_of};
+use packmaster_core::datadir::files::is_dropped_from_copy;
+use packmaster_core::storage::task::{CURRENT, FIRST};
 
 use super::{Answer, record_answer, stored_state};
 use crate::config::{PEER_PORT, RawConfig, RawListen, RawMember, host_and_port};
@@ -26,25 +26,6 @@ use crate::enrolment::{Result, refuse};
 
 /// The ports for clients that a copy tries. The guide's staging copy has the first one.
 const COPY_PORTS: Range<u16> = 2980..NODE_PORTS.end;
-/// What describes the former cluster, its archive and its backups. The original keeps its own of each.
-const FORMER_FILE_NAMES: [&str; 14] = [
-    CURRENT,
-    "raft-a.log",
-    "raft-b.log",
-    "promise",
-    "identity.toml",
-    "identity-copy.toml",
-    "members",
-    "synced",
-    "index",
-    "lost-end",
-    "archive-state",
-    "archive-taken-over",
-    "last-backup",
-    "refused-backup",
-];
-const FORMER_TLS_FILE_NAMES: [&str; 5] =
-    ["ca.pem", "key.pem", "crl.pem", "ledger.json", "service.sha1"];
 
 fn order_path(home: &EnrolmentDirectory) -> PathBuf {
     home.path().join("new-database")
@@ -116,12 +97,14 @@ pub fn become_new_database(home: &EnrolmentDirectory, _lock: &DirLock) -> Result
     })?;
     let failed = |error| file_error(home.path(), error);
     rename_current_file_to_first(home.path()).map_err(failed)?;
-    remove_entries(home.path(), is_of_former_cluster).map_err(failed)?;
-    remove_entries(&home.tls(), |name| FORMER_TLS_FILE_NAMES.contains(&name)).map_err(failed)?;
+    remove_dropped_entries(home.path(), home).map_err(failed)?;
+    remove_dropped_entries(&home.tls(), home).map_err(failed)?;
     create_ca_and_first_cert(home, &raw.cluster, &raw.node)?;
     home.write_node(&raw)?;
     record_answer(home, Answer::NewDatabase)?;
-    fs::remove_file(order_path(home)).and_then(|()| sync_dir(home.path())).map_err(failed)
+    fs::remove_file(order_path(home))
+        .and_then(|()| sync_dir(home.path()))
+        .map_err(failed)
 }
 
 /// An imported file that has stayed with the original must not lead commands to this directory.
@@ -159,19 +142,19 @@ fn rename_current_file_to_first(directory: &Path) -> io::Result<()> {
     sync_dir(directory)
 }
 
-fn is_of_former_cluster(name: &str) -> bool {
-    let is_older_data = name != FIRST && generation_of(name.trim_end_matches(".crc")).is_some();
-    let has_ca_key = name.split(".replaced-").next() == Some(CA_DIRECTORY_NAME);
-    FORMER_FILE_NAMES.contains(&name) || is_older_data || has_ca_key || name.starts_with("sign-")
-}
-
-fn remove_entries(directory: &Path, is_removed: impl Fn(&str) -> bool) -> io::Result<()> {
+fn remove_dropped_entries(directory: &Path, home: &EnrolmentDirectory) -> io::Result<()> {
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
-        if entry.file_name().to_str().is_some_and(&is_removed) {
+        let path = entry.path();
+        if path
+            .strip_prefix(home.path())
+            .ok()
+            .and_then(Path::to_str)
+            .is_some_and(is_dropped_from_copy)
+        {
             let remove =
                 if entry.file_type()?.is_dir() { fs::remove_dir_all } else { fs::remove_file };
-            remove(entry.path())?;
+            remove(path)?;
         }
     }
     sync_dir(directory)
