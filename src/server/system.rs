@@ -52,6 +52,12 @@ pub fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     name.into()
 }
 
+/// The path with `suffix` and the lowest number at which nothing exists.
+pub fn free_path_beside(path: &Path, suffix: &str) -> PathBuf {
+    let mut names = (1..).map(|nth| with_suffix(path, &format!("{suffix}{nth}")));
+    names.find(|name| name.symlink_metadata().is_err()).unwrap_or_default()
+}
+
 /// Whether both paths lead to one existing file or directory, also through links and mounts.
 pub fn is_same_file(one: &Path, other: &Path) -> bool {
     let id = |path: &Path| path.metadata().ok().map(|file| (file.dev(), file.ino()));

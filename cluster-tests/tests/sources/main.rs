@@ -5,4 +5,5 @@ mod layers;
 mod layout;
 mod modules;
 mod proc_paths;
+mod records;
 mod released_types;

@@ -1,10 +1,9 @@
 //! Finds the node or proxy that a command means. `inventory` lists what the host has, `kinship` groups that into
-//! clusters, and `choice` has the rules, which `certain` narrows. `twins` advises on directories of one node, by their
-//! `commits`. This file turns a choice into addresses, a directory, or an error.
+//! clusters, and `choice` has the rules, which `certain` narrows. `twins` advises on directories of one node. This
+//! file turns a choice into addresses, a directory, or an error.
 
 mod certain;
 mod choice;
-mod commits;
 mod inventory;
 mod kinship;
 #[cfg(test)]
@@ -19,18 +18,16 @@ use packmaster_core::admin::model::Status;
 use packmaster_core::admin::render::shell::{printable, quoted};
 use packmaster_server::enrolment::copy;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
-use packmaster_server::node::datadir::markers::original_behind_link;
+use packmaster_server::enrolment::kind::{DirectoryKind, End, Standing};
+use packmaster_server::enrolment::markers::original_behind_link;
 use packmaster_server::runtime::systemd::StatusKind::{self, CannotStart, Running};
 use packmaster_server::system::is_same_file;
 
 pub(crate) use self::certain::{addresses_without_guess, refuse_other_database_here};
 use self::choice::Choice::{DefaultPorts, Found, Nothing, Several};
 pub(crate) use self::choice::{Choice, Purpose, choose};
-pub(crate) use self::commits::{Evidence, FileEnds, has_all_commits};
-pub(crate) use self::inventory::{
-    Distance, Entry, Standing, State, inventory, processes_and_services,
-};
-pub(crate) use self::twins::{describe_stopped, newer_twin_warning};
+pub(crate) use self::inventory::{Distance, Entry, inventory, processes_and_services};
+pub(crate) use self::twins::{describe_stopped, record_newer_twin};
 use super::units::SystemdUnit;
 use super::{Client, process};
 
@@ -123,7 +120,12 @@ pub(crate) fn choose_directory(all: &[Entry], purpose: Purpose) -> Result<Enrolm
     };
     let home = entry.home.clone().with_context(|| describe(&entry))?;
     home.check_access()?;
-    let is_set_up = home.has_metadata() && (home.configuration().exists() || home.left().exists());
+    let is_set_up = match DirectoryKind::of(&home) {
+        DirectoryKind::Enrolled(_) | DirectoryKind::Ended(_) => true,
+        // A node that runs there must still be found.
+        DirectoryKind::CannotTell(_) | DirectoryKind::Unmounted(_) => home.has_metadata(),
+        DirectoryKind::Vacant | DirectoryKind::ByHand | DirectoryKind::CertificateOnly => false,
+    };
     ensure!(is_set_up || purpose == Purpose::RemoveService, describe(&entry));
     Ok(home)
 }
@@ -142,45 +144,70 @@ pub(crate) fn describe(entry: &Entry) -> String {
     let Some(home) = &entry.home else { return "a process runs in an unknown directory".into() };
     let (title, path) = (printable(&home.title()), quoted(&home.path().to_string_lossy()));
     let unit = SystemdUnit::find_for_directory(home);
-    let missing = unit.as_ref().and_then(SystemdUnit::missing_directory_message);
-    let denied = home.check_access().err().filter(|_| unit.is_none()).map(|why| why.to_string());
+    let is_running = entry.socket.is_some() || process::find_pid_using(home).is_some();
+    let standing = match DirectoryKind::of(home) {
+        DirectoryKind::Enrolled(standing) => standing,
+        // Only root can look into the directory of a service.
+        DirectoryKind::CannotTell(_) if unit.is_some() && home.check_access().is_err() => {
+            Standing::Settled
+        }
+        DirectoryKind::CannotTell(why) => {
+            return home.check_access().err().map_or(why, |why| why.to_string());
+        }
+        DirectoryKind::Unmounted(disk) => return disk.notice(home.path()),
+        DirectoryKind::Ended(End::Left) => {
+            return format!(
+                "`packmaster leave` has ended {title}, in {path}. For another cluster, run this command in the \
+                 directory of one of its nodes"
+            );
+        }
+        DirectoryKind::Ended(end) => return end.notice(home),
+        DirectoryKind::Vacant | DirectoryKind::ByHand | DirectoryKind::CertificateOnly
+            if let Some(unit) = &unit =>
+        {
+            return unit.missing_directory_message();
+        }
+        DirectoryKind::Vacant => {
+            return format!(
+                "{path} is missing, or has no node: mount its disk, or put it back. If it is lost, see \"A missing \
+                 data directory\" in guides/install.md"
+            );
+        }
+        DirectoryKind::ByHand => {
+            return format!("{path} is configured by hand: use `packmaster ctl --config`");
+        }
+        DirectoryKind::CertificateOnly => {
+            return format!("{path} has only the certificate of {title}: repeat its `join`");
+        }
+    };
+    if let Some(original) = originals_of(home).first() {
+        let state = if is_running { "runs" } else { "does not run" };
+        return format!("{}, and {state}", copy::notice(home, original));
+    }
     let reason = unit.as_ref().and_then(|unit| Some(printable(&unit.state().ok()?.status_text)));
     let reason = reason.filter(|text| StatusKind::of(text) != Running).unwrap_or_default();
     let start = start_command(home);
-    let is_running = entry.socket.is_some() || process::find_pid_using(home).is_some();
-    let copied = || {
-        let state = if is_running { "runs" } else { "does not run" };
-        Some(format!("{}, and {state}", copy::notice(home, originals_of(home).first()?)))
-    };
-    home.removal_notice().or(missing).or(denied).or_else(copied).unwrap_or_else(|| match entry.state {
-        State::Missing => format!(
-            "{path} is missing, or has no node: mount its disk, or put it back. If it is lost, see \"A missing data \
-             directory\" in guides/install.md"
-        ),
-        State::ByHand => format!("{path} is configured by hand: use `packmaster ctl --config`"),
-        State::Ended if home.left().exists() => format!(
-            "`packmaster leave` has ended {title}, in {path}. For another cluster, run this command in the directory \
-             of one of its nodes"
-        ),
-        State::Ended if let Some(copy) = &entry.replacement => format!(
+    match &entry.replacement {
+        Some(copy) => format!(
             "{path} was replaced by its copy, and must not be started. The database is in {}",
             quoted(&copy.path().to_string_lossy())
         ),
-        State::Ended => format!("{path} has only the certificate of {title}: repeat its `join`"),
         _ if is_running && entry.is_node() && entry.socket.is_none() && reason.is_empty() => {
-            format!("{title} runs in {path}, but does not answer yet. If it is starting, repeat this command")
+            format!(
+                "{title} runs in {path}, but does not answer yet. If it is starting, repeat this command"
+            )
         }
         _ if is_running => format!("{title} runs in {path}. {reason}"),
-        _ if entry.standing == Standing::Displaced && unit.is_none() => format!(
+        _ if standing == Standing::Displaced && unit.is_none() => format!(
             "{title} does not run. {path} was moved or copied, and has not run in this place. Only if the node has no \
              newer directory: {start}"
         ),
         _ if StatusKind::of(&reason) == CannotStart => format!("The service of {title} {reason}"),
         _ => format!("{title} does not run. To start it: {start}"),
-    })
+    }
 }
 
-fn start_command(home: &EnrolmentDirectory) -> String {
+pub(crate) fn start_command(home: &EnrolmentDirectory) -> String {
     let path = quoted(&home.path().to_string_lossy());
     match SystemdUnit::find_for_directory(home).or_else(|| SystemdUnit::left_by(home)) {
         Some(unit) if unit.is_written_for(home) => unit.systemctl_command_line("start"),

@@ -11,9 +11,9 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use packmaster_server::enrolment::copy;
 use packmaster_server::enrolment::findable::{self, directory_mark, mark_in};
 use packmaster_server::enrolment::home::EnrolmentDirectory;
+use packmaster_server::enrolment::records::Records;
 use packmaster_server::errln;
 use packmaster_server::procfs;
 use packmaster_server::proxy::STATUS_SOCKET_PREFIX;
@@ -74,7 +74,8 @@ impl Listener {
 /// None if that is a hard link to the socket of the directory's original.
 pub(super) fn socket_inside(home: &EnrolmentDirectory) -> Option<String> {
     let socket = |home: &EnrolmentDirectory| home.path().join("ctl.sock");
-    let is_link = copy::former_place(home)
+    let is_link = Records::read(home)
+        .former_place
         .is_some_and(|former| is_same_file(&socket(home), &socket(&former)));
     (!is_link).then(|| socket(home).display().to_string())
 }

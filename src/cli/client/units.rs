@@ -11,6 +11,7 @@ use packmaster_core::admin::render::shell::quoted;
 use packmaster_core::admin::status::authority::CONFIG_FILE_NAME;
 use packmaster_server::enrolment::copy;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
+use packmaster_server::enrolment::kind::DirectoryKind;
 use packmaster_server::sudo;
 use packmaster_server::system::{Account, follow_links, user_name};
 use rustix::process::geteuid;
@@ -20,7 +21,7 @@ use super::process;
 pub(crate) const SYSTEM_UNITS: &str = "/etc/systemd/system";
 /// The name of the file that adapts a unit of the packages. It sorts before that of `systemctl edit`.
 pub(crate) const DROP_IN: &str = "10-packmaster.conf";
-/// Since 0.3.0, each unit has this setting, whose value is the path of the node's or proxy's configuration.
+/// Since 0.3.0, each unit has this setting. Its first value is the path of the node's or proxy's configuration.
 pub(crate) const CONDITION: &str = "ConditionPathExists=";
 
 /// A systemd unit that runs a node or a proxy.
@@ -117,20 +118,28 @@ impl SystemdUnit {
         self.node_dir.is_same(home) && self.has_text(&format!("\nRequiresMountsFor=\"{place}\"\n"))
     }
 
-    /// Returns an error message with the remedy if the unit's directory has no configuration, not even one that
-    /// `packmaster leave` has renamed. Returns `None` if either file exists, or cannot be checked.
-    pub fn missing_directory_message(&self) -> Option<String> {
-        let is_missing = |file: PathBuf| matches!(file.try_exists(), Ok(false));
-        (is_missing(self.node_dir.configuration()) && is_missing(self.node_dir.left())).then(|| {
-            format!(
-                "the service {} has its files in {}, but that directory is missing or empty. Mount its disk, or put \
-                 it back.\nIf it has moved: {}\nIf it is gone for good: {}",
-                self.name,
-                self.node_dir.path().display(),
-                self.service_command_line("NEW_DIRECTORY"),
-                self.removal_command()
-            )
-        })
+    /// Whether the unit's directory is known to have no node or proxy, not even one that has ended.
+    pub fn is_directory_missing(&self) -> bool {
+        match DirectoryKind::of(&self.node_dir) {
+            DirectoryKind::Unmounted(_)
+            | DirectoryKind::Vacant
+            | DirectoryKind::ByHand
+            | DirectoryKind::CertificateOnly => true,
+            DirectoryKind::CannotTell(_) | DirectoryKind::Ended(_) | DirectoryKind::Enrolled(_) => {
+                false
+            }
+        }
+    }
+
+    pub fn missing_directory_message(&self) -> String {
+        format!(
+            "the service {} has its files in {}, but that directory is missing or empty. Mount its disk, or put it \
+             back.\nIf it has moved: {}\nIf it is gone for good: {}",
+            self.name,
+            self.node_dir.path().display(),
+            self.service_command_line("NEW_DIRECTORY"),
+            self.removal_command()
+        )
     }
 
     pub fn removal_command(&self) -> String {

@@ -24,6 +24,8 @@ use packmaster_server::config::RawConfig;
 use packmaster_server::disk::posix::{DirLock, PosixDisk};
 use packmaster_server::enrolment::copy;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
+use packmaster_server::enrolment::kind::{DirectoryKind, End, Replacement};
+use packmaster_server::enrolment::records::Records;
 use packmaster_server::node::listen_check::{ListenCheck, check_new_addresses};
 use packmaster_server::root;
 
@@ -101,12 +103,10 @@ fn claim_to_start(home: &EnrolmentDirectory, as_service: bool) -> Result<Option<
 
 /// Prepares a directory that may have been moved or copied.
 fn settle(home: &EnrolmentDirectory) -> Result<()> {
-    let may_be_copy = copy::former_place(home).is_some() || copy::awaits_answer(home);
+    let may_be_copy = Records::read(home).has_come_from_elsewhere();
     let in_use = if may_be_copy { host::directories_in_use() } else { Vec::new() };
     copy::settle(home, &in_use)?;
-    if let Some(warning) = host::newer_twin_warning(home) {
-        packmaster_server::errln!("warning: {warning}");
-    }
+    host::record_newer_twin(home);
     Ok(())
 }
 
@@ -121,9 +121,7 @@ fn check_service_conflicts(home: &EnrolmentDirectory, as_service: bool) -> Resul
             Ok(root::refuse_in_directory_of_user(home.path())?)
         };
     };
-    if let Some(problem) = unit.missing_directory_message() {
-        anyhow::bail!("{problem}");
-    }
+    anyhow::ensure!(!unit.is_directory_missing(), unit.missing_directory_message());
     if as_service {
         return service::check_user_may_change_unit(&unit);
     }
@@ -138,25 +136,31 @@ fn check_service_conflicts(home: &EnrolmentDirectory, as_service: bool) -> Resul
     Ok(())
 }
 
-fn refuse_if_node_was_removed(home: &EnrolmentDirectory) -> Result<()> {
-    refuse_after_leave(home)?;
-    let Some(notice) = home.removal_notice() else { return Ok(()) };
-    anyhow::bail!("{notice}\nTo move it away: {}", imported::move_directory_command(home))
-}
-
-fn refuse_after_leave(home: &EnrolmentDirectory) -> Result<()> {
-    home.check_access()?;
-    anyhow::ensure!(
-        !home.left().is_file(),
-        "`packmaster leave` has written the data of {} into a file for stock Durus, which may have newer commits. To \
-         use packmaster again, give that file to `packmaster serve --file`. If it has the old file's name, first run: \
-         {}\nTo start this node as it was: mv {} {}",
-        home.path().display(),
-        imported::move_directory_command(home),
-        quoted_path(&home.left()),
-        quoted_path(&home.configuration())
-    );
-    Ok(())
+/// Refuses a directory in which no node or proxy may be set up or started, and says how to get on.
+fn refuse_unusable_directory(home: &EnrolmentDirectory) -> Result<()> {
+    let kind = DirectoryKind::of(home);
+    let Err(why) = kind.refuse_if_unusable(home) else { return Ok(()) };
+    let move_away = imported::move_directory_command(home);
+    match kind {
+        DirectoryKind::Ended(End::Left) => anyhow::bail!(
+            "{why}. To use packmaster again, give that file to `packmaster serve --file`. If it has the old file's \
+             name, first run: {move_away}\nTo start this node as it was: mv {} {}",
+            quoted_path(&home.left()),
+            quoted_path(&home.configuration())
+        ),
+        DirectoryKind::Ended(
+            End::Removed | End::Replaced(Replacement { is_mounted_on_path: false, .. }),
+        ) => {
+            anyhow::bail!("{why}\nTo move it away: {move_away}")
+        }
+        DirectoryKind::Ended(End::Replaced(_))
+        | DirectoryKind::CannotTell(_)
+        | DirectoryKind::Unmounted(_)
+        | DirectoryKind::Vacant
+        | DirectoryKind::ByHand
+        | DirectoryKind::CertificateOnly
+        | DirectoryKind::Enrolled(_) => Err(why.into()),
+    }
 }
 
 fn write_node_config(home: &EnrolmentDirectory, raw: RawConfig) -> Result<()> {

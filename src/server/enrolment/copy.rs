@@ -7,115 +7,55 @@
 mod new_database;
 mod paths;
 mod replaced;
-mod stand_in;
 
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use packmaster_core::admin::render::shell::quoted;
 use packmaster_core::control::State;
 use packmaster_core::datadir::rescue::known_state;
 use packmaster_core::storage::task::CURRENT;
-use serde::{Deserialize, Serialize};
 
-pub use self::new_database::{
-    become_new_database, is_new_database_ordered, leave_addresses_of, order_new_database,
-};
-pub(super) use self::replaced::has_moved_back;
+pub use self::new_database::{become_new_database, leave_addresses_of, order_new_database};
 pub use self::replaced::{
-    has_come_from_elsewhere, has_left, lock_without_writing, mark_as_replaced, originals_to_replace,
+    has_left, lock_without_writing, mark_as_mounted_over, mark_as_replaced, originals_to_replace,
 };
-pub use self::stand_in::{record_as_stand_in, stand_in_of};
-use super::home::{EnrolmentDirectory, is_read_denied, read_json, write_json};
-use super::{Result, refuse};
-use crate::config::{HostSystemFiles, file};
+use super::home::{EnrolmentDirectory, file_error, is_read_denied, write_json};
+use super::kind::DirectoryKind;
+use super::records::{self, Answer, CopyRecord, Records};
+use super::{Result, refuse, twin};
 use crate::disk::posix::{DirLock, PosixDisk};
 use crate::security::Role;
 use crate::system::is_same_file;
 
-/// What an administrator has said that a copy is.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Answer {
-    NewDatabase,
-    ReplacesOriginal,
-}
-
-/// The contents of `tls/copy.json`.
-#[derive(Default, Serialize, Deserialize)]
-#[serde(default)]
-struct Record {
-    /// Where this directory was copied from, the earliest place first. An answer empties the list.
-    originals: Vec<PathBuf>,
-    answer: Option<Answer>,
-    /// The host's name and the directory's inode at the time of the answer.
-    answered_at: Option<(String, u64)>,
-    /// The places from which this node has moved away, or whose directories it has replaced.
-    left_places: Vec<PathBuf>,
-}
-
-pub fn record_path(home: &EnrolmentDirectory) -> PathBuf {
-    home.tls().join("copy.json")
-}
-
-fn read_record(home: &EnrolmentDirectory) -> Result<Record> {
-    read_json(&record_path(home))
-}
-
-fn recorded_originals(home: &EnrolmentDirectory) -> Vec<EnrolmentDirectory> {
-    let paths = read_record(home).unwrap_or_default().originals;
-    paths.iter().flat_map(|path| EnrolmentDirectory::new(path)).collect()
-}
-
-/// Whether the directory has started as a copy and has no answer yet, even if its original is gone.
-pub fn awaits_answer(home: &EnrolmentDirectory) -> bool {
-    !recorded_originals(home).is_empty()
-}
-
-/// The answer that was given for this very directory, and not for one at the same path of another host.
-pub fn answer_of(home: &EnrolmentDirectory) -> Option<Answer> {
-    let record = read_record(home).ok()?;
-    record
-        .answer
-        .filter(|_| former_place(home).is_none() && record.answered_at == host_and_inode(home))
-}
-
-fn host_and_inode(home: &EnrolmentDirectory) -> Option<(String, u64)> {
-    Some((HostSystemFiles::name(), home.path().metadata().ok()?.ino()))
+/// For a change of the records, which must not replace one that cannot be read.
+fn read_whole(home: &EnrolmentDirectory) -> Result<Records> {
+    let records = Records::read(home);
+    records.unreadable.clone().map_or(Ok(records), refuse)
 }
 
 pub fn record_answer(home: &EnrolmentDirectory, answer: Answer) -> Result<()> {
     let left_places = match answer {
         Answer::NewDatabase => Vec::new(),
         Answer::ReplacesOriginal => {
-            let Record { originals, left_places, .. } = read_record(home)?;
+            let CopyRecord { originals, left_places, .. } = read_whole(home)?.copy;
             [left_places, originals].concat()
         }
     };
-    let answered_at = host_and_inode(home);
+    let answered_at = records::host_and_inode(home);
     write_json(
-        &record_path(home),
-        &Record { originals: Vec::new(), answer: Some(answer), answered_at, left_places },
+        &records::copy_record_path(home),
+        &CopyRecord { originals: Vec::new(), answer: Some(answer), answered_at, left_places },
     )
 }
 
-/// Where the node or proxy has last run, if that was another directory.
-pub fn former_place(home: &EnrolmentDirectory) -> Option<EnrolmentDirectory> {
-    let config: toml::Table = file::read(&home.configuration()).ok()?.parse().ok()?;
-    let certificate = Some(Path::new(config.get("tls")?.get("cert")?.as_str()?))
-        .filter(|path| path.is_absolute())?;
-    let tls = certificate.parent().filter(|tls| tls.file_name() == home.tls().file_name())?;
-    EnrolmentDirectory::new(tls.parent()?).ok().filter(|former| !former.is_same(home))
-}
-
-/// The directory of which a running node's own is a copy. Unless it has started as a copy, this costs one system call.
+/// The directory of which a running node's own is a copy.
 pub(crate) fn original_of_running(home: &EnrolmentDirectory) -> Option<EnrolmentDirectory> {
-    awaits_answer(home).then(|| originals_of(home, &[]).into_iter().next())?
+    Records::read(home).awaits_answer().then(|| originals_of(home, &[]).into_iter().next())?
 }
 
 /// The place that a running node's directory was copied from, if that has no original now.
 pub(crate) fn missing_original_of_running(home: &EnrolmentDirectory) -> Option<EnrolmentDirectory> {
-    recorded_originals(home).pop().filter(|_| original_of_running(home).is_none())
+    Records::read(home).originals().pop().filter(|_| original_of_running(home).is_none())
 }
 
 /// Whether the clients of one node would reach the other.
@@ -131,7 +71,7 @@ pub fn originals_of(
     home: &EnrolmentDirectory,
     in_use: &[EnrolmentDirectory],
 ) -> Vec<EnrolmentDirectory> {
-    let mut places = earlier_places(home);
+    let mut places = Records::read(home).earlier_places();
     if places.is_empty() {
         return places;
     }
@@ -140,11 +80,12 @@ pub fn originals_of(
         .into_iter()
         .flat_map(|original| paths::after_rename(original.path()));
     let elsewhere = in_use.iter().cloned().chain(renamed);
-    places.extend(elsewhere.filter(|other| other.is_copy_of(home) && !awaits_answer(other)));
+    places.extend(
+        elsewhere.filter(|other| other.is_copy_of(home) && !Records::read(other).awaits_answer()),
+    );
     let mut originals: Vec<EnrolmentDirectory> = Vec::new();
     for place in places {
-        if (is_original(&place, home) || is_unreadable_original(&place, home, in_use))
-            && !originals.iter().any(|known| known.is_same(&place))
+        if is_original(&place, home, in_use) && !originals.iter().any(|known| known.is_same(&place))
         {
             originals.push(place);
         }
@@ -155,46 +96,43 @@ pub fn originals_of(
 /// The recorded places in which there is no node now.
 pub fn missing_originals(home: &EnrolmentDirectory) -> Vec<EnrolmentDirectory> {
     let is_missing = |place: &EnrolmentDirectory| {
-        !place.has_metadata() && !is_read_denied(&place.configuration())
+        let records = Records::read(place);
+        !records.has_metadata && records.unreadable.is_none()
     };
-    recorded_originals(home).into_iter().filter(is_missing).collect()
+    Records::read(home).originals().into_iter().filter(is_missing).collect()
 }
 
-fn is_original(place: &EnrolmentDirectory, copy: &EnrolmentDirectory) -> bool {
-    if !place.has_metadata()
-        && awaits_answer(copy)
-        && HostSystemFiles::this().unmounted_mount_point(place.path()).is_some()
-    {
-        return true;
-    }
-    if !place.path().is_dir() || place.is_same(copy) {
-        return false;
-    }
-    // The copy was given to another user.
-    if is_read_denied(&place.configuration()) {
-        return true;
-    }
-    let may_start = place.configuration().exists() && place.removal_notice().is_none();
-    // If each names the other, a copy was put at the path of a deleted original. The later copy has the longer list.
-    let sources = earlier_places(place);
-    let stems_from_copy = sources.iter().any(|source| source.is_same(copy))
-        && sources.len() >= earlier_places(copy).len();
-    may_start && place.is_copy_of(copy) && !stems_from_copy
-}
-
-/// The copy was given to a user who cannot even see whether the place exists. After a move, nothing uses that place.
-fn is_unreadable_original(
+fn is_original(
     place: &EnrolmentDirectory,
     copy: &EnrolmentDirectory,
     in_use: &[EnrolmentDirectory],
 ) -> bool {
-    let recorded = recorded_originals(copy);
-    is_read_denied(&place.configuration())
-        && in_use.iter().chain(&recorded).any(|other| other.path() == place.path())
-}
-
-fn earlier_places(home: &EnrolmentDirectory) -> Vec<EnrolmentDirectory> {
-    recorded_originals(home).into_iter().chain(former_place(home)).collect()
+    if place.is_same(copy) {
+        return false;
+    }
+    let own = Records::read(copy);
+    match DirectoryKind::of(place) {
+        DirectoryKind::Unmounted(_) => own.awaits_answer() || place.is_copy_of(copy),
+        // The copy was given to another user, who may not even see whether the place exists. After a move, nothing
+        // uses that place.
+        DirectoryKind::CannotTell(_) if is_read_denied(&place.configuration()) => {
+            let recorded = own.originals();
+            place.path().is_dir()
+                || in_use.iter().chain(&recorded).any(|other| other.path() == place.path())
+        }
+        DirectoryKind::CannotTell(_) | DirectoryKind::Enrolled(_) => {
+            // If each names the other, a copy was put at the path of a deleted original. The later copy has the longer
+            // list.
+            let sources = Records::read(place).earlier_places();
+            let stems_from_copy = sources.iter().any(|source| source.is_same(copy))
+                && sources.len() >= own.earlier_places().len();
+            place.is_copy_of(copy) && !stems_from_copy
+        }
+        DirectoryKind::Vacant
+        | DirectoryKind::ByHand
+        | DirectoryKind::CertificateOnly
+        | DirectoryKind::Ended(_) => false,
+    }
 }
 
 /// The last replicated state on the disk.
@@ -228,7 +166,7 @@ pub fn settle(home: &EnrolmentDirectory, in_use: &[EnrolmentDirectory]) -> Resul
         refuse_copied_proxy(home)?;
         return record_former_place(home, &[]);
     }
-    if is_new_database_ordered(home) {
+    if Records::read(home).is_new_database_ordered {
         become_new_database(home, &lock(home)?)?;
     }
     let originals = originals_of(home, in_use);
@@ -255,21 +193,27 @@ pub fn record_place(home: &EnrolmentDirectory, originals: &[EnrolmentDirectory])
             "{notice}, but its data file is a link to that of the original: copy it with cp -a"
         ));
     }
-    let former = former_place(home);
+    let Records { former_place: former, has_outdated_removal, .. } = Records::read(home);
     let _lock = former.as_ref().map(|_| lock(home)).transpose()?;
     record_former_place(home, originals)?;
-    home.remove_outdated_marker()?;
+    // This comes before the stored paths change, since they show that the file is outdated.
+    if has_outdated_removal {
+        let marker = records::removal_path(home);
+        std::fs::remove_file(&marker)
+            .and_then(|()| crate::disk::private::sync_dir(home.path()))
+            .map_err(|error| file_error(&marker, error))?;
+    }
     let Some(former) = former else { return Ok(()) };
     if !originals.is_empty() {
-        stand_in::remove_carried_record(home);
+        twin::remove_carried_record(home);
     }
     paths::rewrite(home, &former)
 }
 
 /// Records the `originals`. Without any, the directory has moved from its former place.
 fn record_former_place(home: &EnrolmentDirectory, originals: &[EnrolmentDirectory]) -> Result<()> {
-    let former = former_place(home).map(|former| former.path().to_owned());
-    let mut record = read_record(home)?;
+    let Records { former_place, copy: mut record, .. } = read_whole(home)?;
+    let former = former_place.map(|former| former.path().to_owned());
     let found = originals.iter().map(|original| original.path().to_owned());
     let new =
         Vec::from_iter(found.filter(|path| former.is_some() || !record.originals.contains(path)));
@@ -280,7 +224,10 @@ fn record_former_place(home: &EnrolmentDirectory, originals: &[EnrolmentDirector
     }
     record.originals.extend(new);
     record.left_places.extend(left);
-    write_json(&record_path(home), &Record { answer: None, answered_at: None, ..record })
+    write_json(
+        &records::copy_record_path(home),
+        &CopyRecord { answer: None, answered_at: None, ..record },
+    )
 }
 
 pub fn notice(copy: &EnrolmentDirectory, original: &EnrolmentDirectory) -> String {

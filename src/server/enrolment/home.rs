@@ -5,8 +5,9 @@
 //! packmaster.toml   the configuration; an administrator has none
 //! tls/              ca.pem, cert.pem, key.pem, crl.pem, enrolment.json (`EnrolmentMetadata`), and a node's ledger.json
 //! authority/        on nodes that have the CA key: the CA, as `packmaster cert` creates it
-//! removed           marks a node that was removed from its cluster, or replaced by its copy
 //! ```
+//!
+//! `records` lists the files that say what has become of the directory.
 
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -14,13 +15,14 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use packmaster_core::admin::render::shell::quoted;
 use packmaster_core::admin::status::authority::{CA_DIRECTORY_NAME, CONFIG_FILE_NAME};
 use packmaster_core::storage::{reserve, whole};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::kind::End;
 use super::original::ImportedFileStamp;
+use super::records::{self, Records};
 use super::{EnrolmentError, Result, refuse};
 use crate::config::{Config, RawConfig, RawTls, Tls, file};
 use crate::disk::posix::PosixDisk;
@@ -31,9 +33,6 @@ use crate::system::{is_same_file, normalise_path, with_suffix};
 
 const TLS_DIRECTORY_NAME: &str = "tls";
 const METADATA_FILE_NAME: &str = "enrolment.json";
-/// What precedes the path of the copy in the file `removed`.
-const REPLACED_TEXT: &str =
-    "This directory does not start while this file exists. Its copy has replaced it:\n";
 const CONFIG_HEADER_COMMENT: &str = "# Written by packmaster. It keeps the keys that you add or change, but no \
     comments.\n# `packmaster config example` explains all keys of a node.\n\n";
 
@@ -141,7 +140,7 @@ impl EnrolmentDirectory {
     /// advise a new beginning.
     pub fn check_access(&self) -> Result<()> {
         let PemFilePaths { ca, cert, key } = self.files();
-        let note = self.tls().join(METADATA_FILE_NAME);
+        let note = self.metadata_path();
         let paths = [self.0.clone(), self.configuration(), self.tls(), note, ca, cert, key];
         let Some(path) = paths.iter().find(|path| is_read_denied(path)) else { return Ok(()) };
         sudo::note_needs_owner_of(&self.0);
@@ -154,68 +153,28 @@ impl EnrolmentDirectory {
         refuse(format!("cannot read {}: permission denied. {advice}", path.display()))
     }
 
-    fn removal_marker_path(&self) -> PathBuf {
-        self.0.join("removed")
-    }
-
     pub(crate) fn mark_removed(&self) -> Result<()> {
-        let text =
-            "This node was removed from its cluster, and does not start while this file exists.\n";
-        replace_file(&self.removal_marker_path(), text, 0o644)
+        replace_file(&records::removal_path(self), records::REMOVED_TEXT, 0o644)
     }
 
     /// Keeps this directory from starting, also with release 0.6.0.
     #[doc(hidden)]
     pub fn mark_replaced_by(&self, copy: &EnrolmentDirectory) -> Result<()> {
-        replace_file(
-            &self.removal_marker_path(),
-            &format!("{REPLACED_TEXT}{}\n", copy.0.display()),
-            0o644,
-        )
+        let text = format!("{}{}\n", records::REPLACED_TEXT, copy.0.display());
+        replace_file(&records::removal_path(self), &text, 0o644)
     }
 
     /// The copy that has replaced this directory.
     pub fn replacement(&self) -> Option<EnrolmentDirectory> {
-        self.copy_in_marker().filter(|_| !self.is_marker_outdated())
-    }
-
-    fn is_marker_outdated(&self) -> bool {
-        self.copy_in_marker().is_some_and(|copy| super::copy::has_moved_back(self, &copy))
-    }
-
-    /// To be called before the stored paths change, since they show that the marker is outdated.
-    pub(super) fn remove_outdated_marker(&self) -> Result<()> {
-        let marker = self.removal_marker_path();
-        if !self.is_marker_outdated() {
-            return Ok(());
+        match Records::read(self).removal? {
+            End::Replaced(replacement) => Some(replacement.copy),
+            End::Left | End::Removed => None,
         }
-        std::fs::remove_file(&marker)
-            .and_then(|()| crate::disk::private::sync_dir(&self.0))
-            .map_err(|error| file_error(&marker, error))
-    }
-
-    fn copy_in_marker(&self) -> Option<EnrolmentDirectory> {
-        let text = std::fs::read_to_string(self.removal_marker_path()).ok()?;
-        Some(EnrolmentDirectory(text.strip_prefix(REPLACED_TEXT)?.strip_suffix('\n')?.into()))
     }
 
     /// A message that this node was removed from its cluster, with what to do. None if there is no such marker file.
     pub fn removal_notice(&self) -> Option<String> {
-        let directory = quoted(&self.0.to_string_lossy());
-        if let Some(copy) = self.replacement() {
-            let copy = quoted(&copy.0.to_string_lossy());
-            return Some(format!(
-                "{directory} was replaced by its copy, so it does not start. Its data is out of date. The database is \
-                 in {copy}"
-            ));
-        }
-        (self.removal_marker_path().exists() && !self.is_marker_outdated()).then(|| {
-            format!(
-                "the node in {directory} was removed from its cluster, so it does not start. Its data is out of date. \
-                 To use this host again, move that directory away, and join with a new invitation. If the node runs as \
-                 a service, delete its unit and its environment file: packmaster service --remove {directory}"
-            )
-        })
+        Some(Records::read(self).removal?.notice(self))
     }
 
     pub fn role(&self) -> Option<Role> {
@@ -250,8 +209,12 @@ impl EnrolmentDirectory {
         self.shares_authority(other) && self.identity().ok() == other.identity().ok()
     }
 
+    pub(super) fn metadata_path(&self) -> PathBuf {
+        self.tls().join(METADATA_FILE_NAME)
+    }
+
     pub fn has_metadata(&self) -> bool {
-        self.tls().join(METADATA_FILE_NAME).exists()
+        self.metadata_path().exists()
     }
 
     #[doc(hidden)]
@@ -260,7 +223,7 @@ impl EnrolmentDirectory {
     }
 
     pub fn metadata(&self) -> Result<EnrolmentMetadata> {
-        read_json(&self.tls().join(METADATA_FILE_NAME))
+        read_json(&self.metadata_path())
     }
 
     #[doc(hidden)]
@@ -279,7 +242,7 @@ impl EnrolmentDirectory {
         if note == before && self.has_metadata() {
             return Ok(());
         }
-        write_json(&self.tls().join(METADATA_FILE_NAME), &note)
+        write_json(&self.metadata_path(), &note)
     }
 
     pub fn raw_tls(&self) -> RawTls {

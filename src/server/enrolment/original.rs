@@ -43,15 +43,28 @@ impl ImportedFileStamp {
         (self.len, self.modified) == (other.len, other.modified)
     }
 
-    /// Whether the file was changed after the import and within the last hour, or a program holds a write lock on it,
-    /// as stock Durus does. A program that only has the file open is not detected. False if the file is no longer at
-    /// its path.
+    /// Whether the file is known to be in use. See `usage`.
     pub fn is_used(&self) -> bool {
-        let Some(present) = ImportedFileStamp::of(&self.path) else { return false };
+        self.usage() == Usage::Used
+    }
+
+    /// Whether the file was changed after the import and within the last hour, or a program holds a write lock on it,
+    /// as stock Durus does. A program that only has the file open is not detected. A file that is no longer at its path
+    /// is unused.
+    pub(crate) fn usage(&self) -> Usage {
+        let Some(present) = ImportedFileStamp::of(&self.path) else { return Usage::Unused };
         let now_s = (wall_us() / 1_000_000).cast_signed();
         let is_recent = now_s.abs_diff(present.modified.0) < RECENT_CHANGE_WINDOW_S;
-        (present != *self && is_recent) || is_write_locked(&self.path)
+        if present != *self && is_recent { Usage::Used } else { usage_by_locks(&self.path) }
     }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Usage {
+    Unused,
+    /// A lock is on the file or on one of its snapshots, and its holder is out of sight.
+    CannotTell,
+    Used,
 }
 
 /// The message for an address that cannot be opened. If it is taken while the imported file is in use, the stock server
@@ -75,30 +88,33 @@ pub(crate) fn explain_bind_error(config: &Config, error: &BindError) -> String {
 
 /// Whether a program holds a write lock on the file. Reads /proc/locks, since trying the lock could make that program
 /// fail.
-fn is_write_locked(path: &Path) -> bool {
+fn usage_by_locks(path: &Path) -> Usage {
     let Ok((file, path)) = path.metadata().and_then(|file| Ok((file, path.canonicalize()?))) else {
-        return false;
+        return Usage::Unused;
     };
     let own_device = (rustix::fs::major(file.dev()), rustix::fs::minor(file.dev()));
     // A lock names the file system's device, which on Btrfs is not that of the file.
     let mounts = procfs::mounts().into_iter().filter(|mount| path.starts_with(&mount.mount_point));
     let device =
         mounts.max_by_key(|mount| mount.mount_point.components().count()).map(|it| it.device);
-    // Files in other subvolumes of that device may have the same inode. The holder's open files tell, if they show.
-    let may_have_file_open = |pid: Option<Pid>| {
-        let mut open = pid
-            .into_iter()
-            .flat_map(procfs::open_file_links)
-            .flat_map(|it| it.metadata())
-            .peekable();
-        open.peek().is_none() || open.any(|it| (it.dev(), it.ino()) == (file.dev(), file.ino()))
+    let usage = |lock: WriteLock| match lock.device {
+        _ if lock.inode != file.ino() => Usage::Unused,
+        locked if locked == own_device => Usage::Used,
+        locked if Some(locked) == device => usage_by_holder(lock.holder, (file.dev(), file.ino())),
+        _ => Usage::Unused,
     };
     let locks = procfs::file_locks().unwrap_or_default();
-    locks.lines().filter_map(WriteLock::parse).any(|lock| {
-        let is_on_device = lock.device == own_device
-            || (Some(lock.device) == device && may_have_file_open(lock.holder));
-        lock.inode == file.ino() && is_on_device
-    })
+    locks.lines().filter_map(WriteLock::parse).map(usage).max().unwrap_or(Usage::Unused)
+}
+
+/// Files in other subvolumes of a device may have the same inode. The holder's open files tell, if they show.
+fn usage_by_holder(holder: Option<Pid>, file: (u64, u64)) -> Usage {
+    let open = holder.into_iter().flat_map(procfs::open_file_links).flat_map(|it| it.metadata());
+    match open.map(|it| (it.dev(), it.ino()) == file).max() {
+        Some(true) => Usage::Used,
+        Some(false) => Usage::Unused,
+        None => Usage::CannotTell,
+    }
 }
 
 #[derive(Debug, PartialEq)]
@@ -130,10 +146,21 @@ mod tests {
         let [locked, read] = [(); 2].map(|()| tempfile::NamedTempFile::new().unwrap());
         locked.as_file().lock().unwrap();
         read.as_file().lock_shared().unwrap();
-        assert_eq!([&locked, &read].map(|file| is_write_locked(file.path())), [true, false]);
+        let usages = [&locked, &read].map(|file| usage_by_locks(file.path()));
+        assert_eq!(usages, [Usage::Used, Usage::Unused]);
         assert_eq!(
             WriteLock::parse("3: OFDLCK ADVISORY  WRITE -1 00:2a:257 0 EOF"),
             Some(WriteLock { holder: None, device: (0, 42), inode: 257 })
         );
+    }
+
+    #[test]
+    fn a_holder_that_is_out_of_sight_proves_nothing() {
+        let open = tempfile::tempfile().unwrap();
+        let id = open.metadata().map(|file| (file.dev(), file.ino())).unwrap();
+        let own = Some(rustix::process::getpid());
+        assert_eq!(usage_by_holder(own, id), Usage::Used);
+        assert_eq!(usage_by_holder(own, (u64::MAX, id.1)), Usage::Unused);
+        assert_eq!(usage_by_holder(None, id), Usage::CannotTell);
     }
 }

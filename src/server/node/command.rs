@@ -28,6 +28,7 @@ use super::admin::archiver;
 use super::admin::enrolment::{EnrolmentService, ask_for_admission, run_background};
 use super::admin::restore::RestoreHandler;
 use super::clients::limits::{self, LimitHitCounters};
+use super::datadir::admission::{StartPlace, check_kind, refuse_if_directory_is_missing};
 use super::datadir::identity::{self, IdentityError};
 use super::datadir::prepare::{PrepareError, PreparedDataDirectory};
 use super::datadir::salvage::SalvageHandler;
@@ -43,6 +44,7 @@ use crate::config::{Config, ConfigError, HostConfigProblem, HostSystemFiles, Tls
 use crate::enrolment::home::EnrolmentDirectory;
 use crate::enrolment::issuer::Issuer;
 use crate::enrolment::original::explain_bind_error;
+use crate::enrolment::records::Records;
 use crate::enrolment::{EnrolmentError, copy};
 use crate::errln;
 use crate::net::activation::{ActivationError, SystemdListener};
@@ -94,6 +96,9 @@ pub(super) enum NodeError {
     Config(#[from] ConfigError),
     #[error("{0}")]
     Host(String),
+    /// The node must never start again. That is no failure.
+    #[error("{0}")]
+    Ended(String),
     #[error(transparent)]
     Root(#[from] RootRefused),
     #[error("tls: {0}")]
@@ -125,6 +130,7 @@ pub fn run(args: Args) -> ExitCode {
     let program = std::env::current_exe().unwrap_or_else(|_| "packmaster".into());
     let (passed, logging, config) = match load_config_and_start_log(&args) {
         Ok(all) => all,
+        Err(NodeError::Ended(notice)) => return report_end(&notice),
         Err(error) => {
             errln!("packmaster: {error}");
             systemd::report_start_failure(&error);
@@ -140,18 +146,6 @@ pub fn run(args: Args) -> ExitCode {
     let has_log_file = config.log.file.is_some();
     let has_passed = !passed.is_empty();
     let home = EnrolmentDirectory::from_node_config(&config);
-    let is_removed = || {
-        let Some(notice) = home.as_ref().and_then(EnrolmentDirectory::removal_notice) else {
-            return false;
-        };
-        errln!("packmaster: {notice}");
-        // systemd restarts a service that exits before it was ready.
-        systemd::report_ready_waiting(&notice);
-        true
-    };
-    if is_removed() {
-        return ExitCode::SUCCESS;
-    }
     let explain = |error| match error {
         NodeError::Serve(ServeError::Bind(error)) => {
             NodeError::Host(explain_bind_error(&config, &error))
@@ -169,8 +163,8 @@ pub fn run(args: Args) -> ExitCode {
             {
                 warn!(log, "cannot record that this node was removed"; "why" => %error);
             }
-            is_removed();
-            ExitCode::SUCCESS
+            let notice = home.as_ref().and_then(EnrolmentDirectory::removal_notice);
+            notice.map_or(ExitCode::SUCCESS, |notice| report_end(&notice))
         }
         Ok(_) => ExitCode::FAILURE,
         Err(error) => {
@@ -185,11 +179,21 @@ pub fn run(args: Args) -> ExitCode {
     }
 }
 
+fn report_end(notice: &str) -> ExitCode {
+    errln!("packmaster: {notice}");
+    // systemd restarts a service that exits before it was ready.
+    systemd::report_ready_waiting(notice);
+    ExitCode::SUCCESS
+}
+
 fn load_config_and_start_log(
     args: &Args,
 ) -> Result<(Vec<SystemdListener>, Logging, Config), NodeError> {
+    let refuse_end = |notice: Option<String>| notice.map(NodeError::Ended).map_or(Ok(()), Err);
+    refuse_if_directory_is_missing(&args.config)?;
     if let Some(home) = EnrolmentDirectory::of_configuration(&args.config) {
         root::refuse_in_directory_of_user(home.path())?;
+        refuse_end(check_kind(&home, None)?)?;
         copy::settle(&home, &[])?;
         if let Some(original) = copy::original_of_running(&home) {
             errln!(
@@ -206,6 +210,7 @@ fn load_config_and_start_log(
     }
     let config = Config::load(&args.config, &args.overrides)?;
     root::refuse_in_directory_of_user(&config.data)?;
+    refuse_end(StartPlace::new(&config, &args.config)?.check()?)?;
     let passed = activation::take_systemd_listeners()?;
     let has_console = EnrolmentDirectory::from_node_config(&config).is_some();
     let logging = telemetry::log::start_with_console(&config.log, &config.me().name, has_console)?;
@@ -291,7 +296,7 @@ fn run_node(
     let can_stay = passed.is_empty();
     loop {
         let passed = std::mem::take(&mut passed);
-        let exit = run_core(config.clone(), &process, passed, &mut lasting, logging)?;
+        let exit = run_core(config.clone(), &args.config, &process, passed, &mut lasting, logging)?;
         if !can_stay || lasting.reusable_directory_and_file.is_none() {
             // A task that hangs must not keep the process alive.
             lasting.runtime.shutdown_background();
@@ -341,12 +346,14 @@ impl StateAcrossRestarts {
 /// Runs one core from its start to its end.
 fn run_core(
     mut config: Config,
+    config_file: &Path,
     process: &control::Process,
     passed: Vec<SystemdListener>,
     lasting: &mut StateAcrossRestarts,
     logging: &Logging,
 ) -> Result<NodeExitOutcome, NodeError> {
     let log = &logging.log;
+    let place = StartPlace::new(&config, config_file)?;
     log_start_and_renew_certificate(&config, log)?;
     let host = check_host(&config, log)?;
     let (guard, certificate) = load_transport_security(&config.tls)?;
@@ -364,6 +371,7 @@ fn run_core(
     let kept = &mut lasting.reusable_directory_and_file;
     let begin = || begin(&config, process, formation, kept.take(), &on_locked, clock, log);
     let started = restore_trusted_time(retry_while_disk_full(&config, log, begin)?, &config);
+    place.leave_markers(log);
     let StartedNode { data_directory: prepared, boot_id, core, raft_log } = started;
     let mut recorded_core = RecordedCore::new(core, &config, process, log.clone());
     let me = OwnIdentity::new(&config, boot_id, prepared.known.disk_uuid)?;
@@ -396,8 +404,8 @@ fn run_core(
     drop(starting);
     let exit = serve(parts, &mut recorded_core, inlet, &lasting.runtime)?;
     save_exit_files(&exit, &mut recorded_core, tables, &*prepared.disk, log);
-    let has_order =
-        salvage.has_stored_decision() || home.as_ref().is_some_and(copy::is_new_database_ordered);
+    let has_order = salvage.has_stored_decision()
+        || home.iter().any(|home| Records::read(home).is_new_database_ordered);
     if has_order && !exit.failed {
         return Ok(NodeExitOutcome { again: true, ..exit });
     }

@@ -74,7 +74,7 @@ fn the_status_advises_the_twin_that_has_the_commits_of_the_other() {
             0,
             "env -C site packmaster join --data \"$(cd site; echo shop.packmaster*)\"",
         );
-        other.wait_for_text("and later ones");
+        wait_for_problem(&hosts, "site", "has commits that this node lacks");
         hosts.type_in(0, &set("2972", "'other'"));
         other.stop();
         let printed = hosts.refuses(0, "cd site; packmaster status", "none is known");

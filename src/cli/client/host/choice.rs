@@ -10,9 +10,10 @@
 //! 6. The default ports, which a playground has, are tried only if no other node can be meant, or can answer there.
 //! 7. The process of another container is never meant.
 
+use packmaster_server::enrolment::kind::Standing;
 use packmaster_server::security::Role;
 
-use super::inventory::{Distance, Entry, SYSTEM_SOCKET, Standing, State};
+use super::inventory::{Distance, Entry, SYSTEM_SOCKET, State};
 
 /// What a command looks for.
 #[derive(Clone, Copy, Debug, PartialEq)]

@@ -2,10 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
-use packmaster_core::datadir::identity;
-use packmaster_server::enrolment::copy;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
-use packmaster_server::node::datadir::markers::{Marked, marked_in, original_behind_link};
+use packmaster_server::enrolment::kind::{DirectoryKind, Standing};
+use packmaster_server::enrolment::markers::{Marked, marked_in, original_behind_link};
+use packmaster_server::enrolment::records::{Answer, Records};
+use packmaster_server::enrolment::{copy, mount_mark};
 use packmaster_server::security::Role;
 use packmaster_server::system::{is_same_file, parent};
 
@@ -32,6 +33,7 @@ pub(crate) struct Entry {
     /// The same number for a cluster and all copies of its directories.
     pub family: usize,
     pub node_id: Option<u64>,
+    /// A copy whose original is gone counts as settled.
     pub standing: Standing,
     /// For a marker file that was copied without its database: the original's data directory.
     pub marked_original: Option<PathBuf>,
@@ -45,6 +47,7 @@ pub(crate) struct Entry {
     pub has_service: bool,
 }
 
+/// What the choice needs to know of a `DirectoryKind`.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) enum State {
     Complete,
@@ -68,16 +71,6 @@ pub(crate) enum Distance {
     Unused,
     /// It runs in another container, which shares only the network.
     Foreign,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(crate) enum Standing {
-    #[default]
-    Settled,
-    /// The directory was moved or copied, and has not run in this place.
-    Displaced,
-    /// It has started as a copy, and its original exists.
-    Copy,
 }
 
 impl Entry {
@@ -106,18 +99,22 @@ impl Entry {
         self.home.as_ref().is_some_and(|own| own.is_same(home))
     }
 
+    fn has_listener_in(&self, home: &EnrolmentDirectory) -> bool {
+        self.listener.as_ref().is_some_and(|listener| listener.has_mark_of(home))
+    }
+
     /// A node that is configured by hand, or runs in another network namespace, has only the socket in its directory.
     pub(super) fn address(&self) -> Option<String> {
         self.socket.clone().or_else(|| self.home.as_ref().and_then(process::socket_inside))
     }
 
     pub(super) fn read(home: EnrolmentDirectory) -> Entry {
-        let state = match home.configuration().try_exists() {
-            Err(_) => State::Unreadable,
-            Ok(true) if home.has_metadata() && home.removal_notice().is_none() => State::Complete,
-            _ if home.has_metadata() => State::Ended,
-            _ if home.path().join(identity::NAME).exists() => State::ByHand,
-            _ => State::Missing,
+        let state = match DirectoryKind::of(&home) {
+            DirectoryKind::Enrolled(_) => State::Complete,
+            DirectoryKind::ByHand => State::ByHand,
+            DirectoryKind::CertificateOnly | DirectoryKind::Ended(_) => State::Ended,
+            DirectoryKind::CannotTell(_) => State::Unreadable,
+            DirectoryKind::Unmounted(_) | DirectoryKind::Vacant => State::Missing,
         };
         Entry { role: home.role(), state, home: Some(home), ..Entry::default() }
     }
@@ -192,11 +189,14 @@ fn add_surroundings(all: &mut Vec<Entry>, here: &Path) {
 /// Without a process, a unit or a marker, only its files or its name show that a directory is ours.
 fn add_if_ours(all: &mut Vec<Entry>, path: &Path, distance: Distance) {
     let Ok(home) = EnrolmentDirectory::new(path) else { return };
-    let known_count = all.len();
-    let entry = entry_of(all, home, distance);
     let is_named = path.extension().is_some_and(|end| end == "packmaster" || end == "proxy");
-    if matches!(entry.state, State::Unreadable | State::Missing) && !is_named {
-        all.truncate(known_count);
+    let is_known = || all.iter().any(|entry| entry.is_in(&home) || entry.has_listener_in(&home));
+    if is_named
+        || Records::read(&home).is_ours()
+        || mount_mark::has_marker(home.path())
+        || is_known()
+    {
+        entry_of(all, home, distance);
     }
 }
 
@@ -204,7 +204,7 @@ fn add_if_ours(all: &mut Vec<Entry>, path: &Path, distance: Distance) {
 fn note_copies(all: &mut Vec<Entry>, in_use: &[EnrolmentDirectory]) {
     for index in 0..all.len() {
         let Some(home) = all[index].home.clone() else { continue };
-        if copy::former_place(&home).is_some() {
+        if Records::read(&home).former_place.is_some() {
             // A running node may be in a container, where its directory has that other path.
             if all[index].socket.is_none() && all[index].listener.is_none() {
                 all[index].standing = Standing::Displaced;
@@ -227,7 +227,7 @@ fn end_unmarked_originals(all: &mut [Entry]) {
             continue;
         };
         let has_replaced = |other: &&EnrolmentDirectory| {
-            copy::answer_of(other) == Some(copy::Answer::ReplacesOriginal)
+            Records::read(other).answer == Some(Answer::ReplacesOriginal)
                 && other.is_copy_of(own)
                 && copy::has_left(other, own)
                 && !copy::has_left(own, other)
@@ -244,7 +244,7 @@ fn follow_replacements(all: &mut Vec<Entry>) {
     let replacement_of = |entry: &Entry| {
         let own = entry.home.as_ref().filter(|_| entry.state == State::Ended)?;
         let copy = entry.replacement.clone().or_else(|| own.replacement())?;
-        let has_replaced = copy::answer_of(&copy) == Some(copy::Answer::ReplacesOriginal);
+        let has_replaced = Records::read(&copy).answer == Some(Answer::ReplacesOriginal);
         (has_replaced && copy.is_copy_of(own)).then_some((copy, entry.distance))
     };
     for (copy, distance) in Vec::from_iter(all.iter().filter_map(replacement_of)) {
@@ -317,10 +317,9 @@ pub(super) fn entry_of(
 ) -> &Entry {
     let inside = Listener::inside(&home);
     let pid_inside = inside.as_ref().and_then(|listener| listener.pid);
-    let has_data = home.path().join(identity::NAME).exists();
+    let has_data = Records::read(&home).is_ours();
     let is_its_process = |entry: &Entry| {
-        entry.listener.as_ref().is_some_and(|listener| listener.has_mark_of(&home))
-            || has_data && pid_inside.is_some() && entry.pid == pid_inside
+        entry.has_listener_in(&home) || has_data && pid_inside.is_some() && entry.pid == pid_inside
     };
     let known = all
         .iter()

@@ -5,8 +5,9 @@
 
 use packmaster_core::datadir::identity;
 use packmaster_server::disk::posix::PosixDisk;
+use packmaster_server::enrolment::kind::Standing;
 
-use super::inventory::{Entry, Standing, State};
+use super::inventory::{Entry, State};
 use crate::client::greeting;
 
 /// What a running node tells even users without a role, or else what the directory shows.

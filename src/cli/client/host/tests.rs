@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use packmaster_server::security::Role;
 use rustix::process::Pid;
 
-use super::inventory::SYSTEM_SOCKET;
+use super::inventory::{SYSTEM_SOCKET, State};
 use super::*;
 
 const SEED_COUNT: u64 = 20_000;

@@ -5,11 +5,13 @@
 
 use packmaster_core::admin::render::shell::{printable, quoted};
 use packmaster_core::admin::status::maintenance::rfc3339_whole_seconds;
-use packmaster_server::enrolment::copy;
+use packmaster_server::enrolment::commits::FileEnds;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
+use packmaster_server::enrolment::kind::Standing;
+use packmaster_server::enrolment::records::{Records, StandIn};
+use packmaster_server::enrolment::{copy, twin};
 
-use super::commits::FileEnds;
-use super::inventory::{Distance, Entry, Standing, State, entry_of, inventory};
+use super::inventory::{Entry, State, inventory};
 use super::{describe, start_command};
 
 struct Twin<'a> {
@@ -47,30 +49,20 @@ pub(crate) fn describe_stopped(meant: &[Entry], all: &[Entry]) -> Vec<String> {
     sentences
 }
 
-/// A warning for the start of `home`, if a stopped twin with its address has all of its commits and more. That is
-/// no reason to refuse, since the twin may be a staging copy.
-pub(crate) fn newer_twin_warning(home: &EnrolmentDirectory) -> Option<String> {
-    let mut all = inventory(&[]);
-    let own = entry_of(&mut all, home.clone(), Distance::Here).clone();
-    let (all, _) = with_stand_ins(&all, &[&own]);
-    let twins = twins_at_addresses_of(&own, &all);
-    let ends = &twins.iter().find(|twin| twin.home.is_same(home))?.ends;
-    let is_newer =
-        |twin: &&Twin<'_>| twin.ends.shows_all_of(ends) && !ends.shows_all_of(&twin.ends);
-    let newer = twins.iter().filter(|twin| twin.entry.socket.is_none()).find(is_newer)?.home;
-    let [own, path] = [home, newer].map(|home| quoted(&home.path().to_string_lossy()));
-    Some(printable(&format!(
-        "{path} has all commits of {own}, and later ones. If this node's clients need those, stop it at once, and \
-         run: {}",
-        start_command(newer)
-    )))
+/// Lets the node in `home` report a stopped twin with newer commits, which its own process could not find.
+pub(crate) fn record_newer_twin(home: &EnrolmentDirectory) {
+    let is_stopped =
+        |entry: &Entry| entry.is_node() && entry.state == State::Complete && entry.socket.is_none();
+    let stopped = inventory(&[]).into_iter().filter(is_stopped).filter_map(|entry| entry.home);
+    twin::record_newer_twin(home, &Vec::from_iter(stopped));
 }
 
 /// Adds the copies that have run in place of the `stopped` nodes. Also returns a sentence for each that is missing.
 fn with_stand_ins(all: &[Entry], stopped: &[&Entry]) -> (Vec<Entry>, Vec<String>) {
     let (mut all, mut missing) = (all.to_vec(), Vec::new());
     let startable = stopped.iter().filter(|entry| entry.state == State::Complete);
-    for (home, record) in startable.filter_map(|entry| copy::stand_in_of(entry.home.as_ref()?)) {
+    let stand_ins = startable.filter_map(|entry| Records::read(entry.home.as_ref()?).stand_in);
+    for StandIn { directory: home, record } in stand_ins {
         if all.iter().any(|entry| entry.is_in(&home)) {
             continue;
         }

@@ -1,17 +1,21 @@
 //! `ctl copy`: says what a copy of a data directory is, or takes the archive back from one.
 
+mod mount_on;
 mod replace;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use packmaster_core::admin::problems::DIRECTORY_COPIED_CODE;
 use packmaster_core::control::ARCHIVE_URL;
 use packmaster_core::next_step::quoted;
+use packmaster_core::storage::task::RECOVERING;
 use packmaster_proto::admin::{TakeBackArchive, admin_request};
-use packmaster_server::enrolment::copy::{self, Answer};
 use packmaster_server::enrolment::home::EnrolmentDirectory;
+use packmaster_server::enrolment::kind::DirectoryKind;
+use packmaster_server::enrolment::records::{Answer, Records};
+use packmaster_server::enrolment::{copy, twin};
 
 use crate::client::host::{self, Purpose};
 use crate::client::{Client, Failure, refused};
@@ -38,8 +42,12 @@ Example: packmaster ctl copy new-database --data staging/site.packmaster")]
     #[command(after_help = "\
 This is refused while the original runs, or unless the copy is known to have all its commits. An original that is gone \
 is not compared. The original's files stay, and its service moves to the copy.
-Example: packmaster ctl copy replace-original --data /mnt/new/site.packmaster")]
+Examples: packmaster ctl copy replace-original --data /mnt/new/site.packmaster
+          packmaster ctl copy replace-original --data /mnt/new --mount-on /var/lib/packmaster")]
     ReplaceOriginal {
+        /// The copy will be mounted on this path of the original: rename the original, and leave an empty mount point
+        #[arg(long, value_name = "DIR")]
+        mount_on: Option<PathBuf>,
         /// Do it although the original has, or may have, commits that the copy lacks
         #[arg(long)]
         accept_loss: bool,
@@ -69,14 +77,17 @@ pub(in crate::ctl) fn run(
             "this command works in a directory of this host: name that with --data"
         );
         let home = host::find_directory(data, Purpose::Node)?;
-        ensure!(home.configuration().exists(), "`packmaster leave` has ended {}", home.title());
-        home.removal_notice().map_or(Ok(home), |notice| bail!(notice))
+        DirectoryKind::of(&home).refuse_if_unusable(&home)?;
+        Ok(home)
     };
     let done = match verb {
         Verb::NewDatabase { from_another_host } => {
             home().and_then(|home| make_new_database(&home, *from_another_host, deadline))
         }
-        Verb::ReplaceOriginal { accept_loss } => {
+        Verb::ReplaceOriginal { mount_on: Some(path), accept_loss } => data
+            .context("name the copy with --data")
+            .and_then(|data| mount_on::run(&EnrolmentDirectory::new(data)?, path, *accept_loss)),
+        Verb::ReplaceOriginal { mount_on: None, accept_loss } => {
             home().and_then(|home| replace::run(&home, *accept_loss, deadline))
         }
         Verb::TakeBackArchive => take_back_archive(client, deadline),
@@ -110,8 +121,9 @@ fn make_new_database(
 ) -> Result<String> {
     let path = shown(home);
     let originals = host::originals_of(home);
-    if !copy::is_new_database_ordered(home) {
-        if copy::answer_of(home) == Some(Answer::NewDatabase) {
+    let records = Records::read(home);
+    if !records.is_new_database_ordered {
+        if records.answer == Some(Answer::NewDatabase) {
             return Ok(format!("{path} is a database of its own already."));
         }
         ensure!(
@@ -120,7 +132,7 @@ fn make_new_database(
             copy::staging_advice(originals.first().unwrap_or(home).path())
         );
         ensure!(
-            is_from_another_host || !originals.is_empty() || copy::awaits_answer(home),
+            is_from_another_host || !originals.is_empty() || records.awaits_answer(),
             "{path} is not a copy of a directory of this host, so it may be the original. As a new database, it would \
              lose its proxies and its archive. Only if it was copied from another host: {}",
             command_line_with_flag("--from-another-host")
@@ -130,7 +142,11 @@ fn make_new_database(
     let lock = copy::lock(home);
     let mut text =
         format!("{path} is now a database of its own, with a new CA. {}", what_is_dropped(home));
+    if home.path().join(RECOVERING).exists() {
+        text += "\nIts node had found damage, so it may lack the last commits of the original.";
+    }
     copy::order_new_database(home)?;
+    twin::remove_records_of(home, &originals);
     match lock {
         Ok(lock) => {
             if let Some(port) = copy::leave_addresses_of(&originals, home, &lock)? {
@@ -143,7 +159,8 @@ fn make_new_database(
         Err(_) => {
             let has_settings = || home.metadata().is_ok_and(|note| note.settings.is_empty());
             let serves = || host::running_in(home).is_some_and(|node| node.status.master.is_some());
-            let is_done = || !copy::is_new_database_ordered(home) && has_settings() && serves();
+            let is_done =
+                || !Records::read(home).is_new_database_ordered && has_settings() && serves();
             wait_until(deadline, "the node has not restarted", is_done)?;
         }
     }

@@ -5,12 +5,12 @@ use std::path::Path;
 
 use packmaster_core::admin::render::shell::{printable, quoted};
 use packmaster_core::storage::task::{CURRENT, FIRST};
+use packmaster_server::enrolment::commits::FileEnds;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
+use packmaster_server::enrolment::kind::{DirectoryKind, End};
+use packmaster_server::enrolment::markers::Marked;
 use packmaster_server::node::datadir::import_mark::{EarlierImport, earlier_imports};
-use packmaster_server::node::datadir::markers::{self, Marked};
 use packmaster_server::system::{is_same_file, parent};
-
-use crate::client::host::FileEnds;
 
 const AFTER_LEAVE: &str = "Replicate the file that `packmaster leave` has written";
 
@@ -22,10 +22,15 @@ pub(super) fn obsolete_notice(file: &Path) -> Option<String> {
 
 fn of_ended_node(file: &Path) -> Option<String> {
     let home = EnrolmentDirectory::new(parent(file)).ok().filter(|_| file.ends_with(CURRENT))?;
-    let why = if home.left().exists() {
-        format!("its node has left. {AFTER_LEAVE}")
-    } else {
-        home.removal_notice()?
+    let why = match DirectoryKind::of(&home) {
+        DirectoryKind::Ended(End::Left) => format!("its node has left. {AFTER_LEAVE}"),
+        DirectoryKind::Ended(end) => end.notice(&home),
+        DirectoryKind::Unmounted(disk) => disk.notice(home.path()),
+        DirectoryKind::CannotTell(_)
+        | DirectoryKind::Vacant
+        | DirectoryKind::ByHand
+        | DirectoryKind::CertificateOnly
+        | DirectoryKind::Enrolled(_) => return None,
     };
     let real = file.canonicalize().ok()?;
     Some(format!(
@@ -38,7 +43,7 @@ fn of_imported_file(file: &Path) -> Option<String> {
     let imports = earlier_imports(file, file).into_iter();
     let mut imports = imports.filter(|it| is_same_file(&it.imported_file, file));
     imports.find_map(|import| {
-        let marker = quoted(&import.marker_path.to_string_lossy());
+        let marker = quoted(&import.marker.path.to_string_lossy());
         let why = what_became_of(&import)?;
         // A forgotten job such as `durus -p --file` changes the file, and so does a stock server after a trial.
         Some(if import.is_unchanged {
@@ -54,7 +59,7 @@ fn of_imported_file(file: &Path) -> Option<String> {
 
 /// None if the node has not committed, or if its directory is gone.
 fn what_became_of(import: &EarlierImport) -> Option<String> {
-    let Marked::Own(data) = markers::meaning(&import.marker_path, &import.data_directory) else {
+    let Marked::Own(data) = import.marker.meaning() else {
         return None;
     };
     let home = EnrolmentDirectory::new(&data).ok()?;
@@ -62,7 +67,7 @@ fn what_became_of(import: &EarlierImport) -> Option<String> {
     let known_len = if import.is_unchanged { imported_len } else { 0 };
     let [directory, live] =
         [&data, &data.join(CURRENT)].map(|path| quoted(&path.to_string_lossy()));
-    if home.left().exists() {
+    if matches!(DirectoryKind::of(&home), DirectoryKind::Ended(End::Left)) {
         // The file that `leave` has written may have got the old name.
         let why =
             format!("it was imported into {directory}, and that node has left. {AFTER_LEAVE}");

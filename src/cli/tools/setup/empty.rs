@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use anyhow::{Context, Result, bail};
-use packmaster_server::enrolment::creation_mark::{self, CreationMarker};
+use packmaster_server::enrolment::creation_mark::{CreationMark, markers_of_other_directories};
 use packmaster_server::enrolment::home::EnrolmentDirectory;
+use packmaster_server::enrolment::markers::Marked;
 use packmaster_server::errln;
-use packmaster_server::node::datadir::markers::{self, Marked};
 use packmaster_server::node::peers::former_members;
 
 use super::{has_database, quoted_path};
@@ -24,21 +24,27 @@ pub(super) fn check_earlier_database_markers(
     names_directory: bool,
 ) -> Result<()> {
     let is_empty = is_missing_or_empty(file);
+    let own = CreationMark::of_file(file, home.path());
+    let own = own.existing_paths().map(|path| (path.clone(), Marked::Own(home.path().to_owned())));
+    let others = markers_of_other_directories(file, home.path());
     let mut obstacles = Vec::new();
-    for marker in creation_mark::find_markers(file, home.path()) {
-        if is_empty && !(names_directory && has_database(&marker.data_directory)) {
-            EnrolmentDirectory::new(&marker.data_directory)?.check_access()?;
-            obstacles.push(marker);
+    for (path, marked) in
+        own.chain(others.iter().map(|marker| (marker.path.clone(), marker.meaning())))
+    {
+        let data = marked.directory();
+        if is_empty && !(names_directory && has_database(data)) {
+            EnrolmentDirectory::new(data)?.check_access()?;
+            obstacles.push((path, marked));
         } else {
             errln!(
                 "warning: an earlier database of {} was created in {}. The new one has none of its later commits.",
                 file.display(),
-                marker.data_directory.display()
+                data.display()
             );
         }
     }
-    let Some(first) = obstacles.first() else { return Ok(()) };
-    let paths = Vec::from_iter(obstacles.iter().map(|marker| quoted_path(&marker.path)));
+    let Some((_, first)) = obstacles.first() else { return Ok(()) };
+    let paths = Vec::from_iter(obstacles.iter().map(|(path, _)| quoted_path(path)));
     let advice = advice_for_earlier_database(file, first);
     bail!("{advice}\nTo start over with an empty database: rm {}", paths.join(" "))
 }
@@ -48,14 +54,14 @@ fn is_missing_or_empty(file: &Path) -> bool {
     !file.metadata().is_ok_and(|file| file.len() > 0)
 }
 
-fn advice_for_earlier_database(file: &Path, marker: &CreationMarker) -> String {
-    let data = match markers::meaning(&marker.path, &marker.data_directory) {
+fn advice_for_earlier_database(file: &Path, marked: &Marked) -> String {
+    let data = match marked {
         Marked::Own(data) => data,
-        Marked::OfOriginal(original) => return host::copied_marker_notice(&original),
+        Marked::OfOriginal(original) => return host::copied_marker_notice(original),
     };
     let place = format!("the database of {} is in {}", file.display(), data.display());
-    if has_database(&data) {
-        let option = format!("--data {}", quoted_path(&data));
+    if has_database(data) {
+        let option = format!("--data {}", quoted_path(data));
         return format!("{place}. To serve it: {}", own_command_replacing(&["--data"], &option));
     }
     format!(

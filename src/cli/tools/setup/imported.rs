@@ -9,12 +9,13 @@ use packmaster_core::storage::task::CURRENT;
 use packmaster_server::disk::last::LastTransaction;
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
+use packmaster_server::enrolment::kind::{DirectoryKind, End};
+use packmaster_server::enrolment::markers::Marked;
 use packmaster_server::enrolment::original::ImportedFileStamp;
 use packmaster_server::errln;
 use packmaster_server::node::datadir::import_mark::{EarlierImport, earlier_imports};
-use packmaster_server::node::datadir::markers::{self, Marked};
 use packmaster_server::node::datadir::prepare::FIRST;
-use packmaster_server::system::with_suffix;
+use packmaster_server::system::free_path_beside;
 
 use super::empty::LOST_DISK_ADVICE;
 use super::{has_database, quoted_path};
@@ -23,8 +24,7 @@ use crate::tools::{open_read_only, own_command_replacing};
 
 /// The `mv` command that renames the directory out of the way, and keeps its files.
 pub(super) fn move_directory_command(home: &EnrolmentDirectory) -> String {
-    let mut names = (1..).map(|nth| with_suffix(home.path(), &format!(".old{nth}")));
-    let free = names.find(|name| name.symlink_metadata().is_err()).unwrap_or_default();
+    let free = free_path_beside(home.path(), ".old");
     format!("mv {} {}", quoted_path(home.path()), quoted_path(&free))
 }
 
@@ -36,10 +36,10 @@ pub(super) fn check_earlier_imports(
     is_deliberate: bool,
 ) -> Result<()> {
     for earlier in earlier_imports(file, home.map_or(file, EnrolmentDirectory::path)) {
-        let (Marked::Own(data) | Marked::OfOriginal(data)) =
-            markers::meaning(&earlier.marker_path, &earlier.data_directory);
-        let other = EnrolmentDirectory::new(&data)?;
-        if !earlier.is_unchanged && other.left().exists() {
+        let other = EnrolmentDirectory::new(earlier.marker.meaning().directory())?;
+        let kind = DirectoryKind::of(&other);
+        let has_left = matches!(kind, DirectoryKind::Ended(End::Left));
+        if !earlier.is_unchanged && has_left {
             continue;
         }
         if earlier.is_unchanged && !is_deliberate {
@@ -48,34 +48,39 @@ pub(super) fn check_earlier_imports(
         let text = format!(
             "{} was imported into {}, and {} all commits since. {}",
             earlier.imported_file.display(),
-            data.display(),
+            other.path().display(),
             if earlier.is_unchanged { "lacks" } else { "may lack" },
-            where_current_data_is(&earlier, &other)
+            where_current_data_is(&earlier, &other, &kind)
         );
         let is_same_home = home.is_some_and(|home| home.path() == other.path());
         // Without the file and without that directory, this would be an empty database in place of a lost one.
-        let replaces_lost = !file.exists() && !has_database(other.path()) && !other.left().exists();
+        let replaces_lost = !file.exists() && !has_database(other.path()) && !has_left;
         if earlier.is_unchanged && (is_same_home || !is_deliberate || replaces_lost) {
             let purpose = if file.exists() {
                 "use the old file on purpose"
             } else {
                 "start over with an empty database"
             };
-            bail!("{text}\nTo {purpose}: rm {}", quoted_path(&earlier.marker_path));
+            bail!("{text}\nTo {purpose}: rm {}", quoted_path(&earlier.marker.path));
         }
         errln!("warning: {text}");
     }
     Ok(())
 }
 
-fn where_current_data_is(earlier: &EarlierImport, home: &EnrolmentDirectory) -> String {
-    if home.left().exists() {
-        return "Those commits are in the file that `packmaster leave` has written.".to_owned();
-    }
-    if let Marked::OfOriginal(original) =
-        markers::meaning(&earlier.marker_path, &earlier.data_directory)
-    {
-        return format!("Also, {}", host::copied_marker_notice(&original));
+fn where_current_data_is(
+    earlier: &EarlierImport,
+    home: &EnrolmentDirectory,
+    kind: &DirectoryKind,
+) -> String {
+    match (kind, earlier.marker.meaning()) {
+        (DirectoryKind::Ended(End::Left), _) => {
+            return "Those commits are in the file that `packmaster leave` has written.".to_owned();
+        }
+        (_, Marked::OfOriginal(original)) => {
+            return format!("Also, {}", host::copied_marker_notice(&original));
+        }
+        (_, Marked::Own(_)) => {}
     }
     if !has_database(home.path()) {
         return format!(

@@ -16,6 +16,7 @@ use packmaster_server::enrolment::address::{
     self, HTTP_PLUS, LOOPBACK, PEER_PORT_OFFSET, format_host_port,
 };
 use packmaster_server::enrolment::home::EnrolmentDirectory;
+use packmaster_server::enrolment::kind::Standing;
 use packmaster_server::enrolment::redeem::{
     has_redeemed, is_invitees_directory, redeem, redeem_for_address,
 };
@@ -28,7 +29,7 @@ use super::addresses::AddressOptions;
 use super::{
     check_addresses, check_service_conflicts, claim_to_start, directories_to_be_created,
     exit_code_advising_root, exit_code_of, has_database, imported, quoted_path,
-    refuse_if_node_was_removed, remove_unused_new_dirs, service, write_node_config,
+    refuse_unusable_directory, remove_unused_new_dirs, service, write_node_config,
 };
 use crate::client::host::{self, Purpose};
 use crate::client::units::SystemdUnit;
@@ -143,7 +144,7 @@ fn directory_for_token(token: &Token, args: &Args) -> Result<EnrolmentDirectory>
     let is_of_token = |home: &EnrolmentDirectory| is_invitees_directory(home, token);
     let mut known = host::inventory(&[])
         .into_iter()
-        .filter(|entry| entry.standing != host::Standing::Copy)
+        .filter(|entry| entry.standing != Standing::Copy)
         .filter_map(|entry| entry.home);
     let earlier = known.find(|home| is_of_token(home) && home.removal_notice().is_none());
     let name = own_unit_name(&token.cluster, &token.name);
@@ -203,7 +204,7 @@ fn set_up_and_start_node(
         args.listen.is_empty() && args.overrides.is_empty(),
         "--listen and --set are for a proxy: give a node's address with --host and --port"
     );
-    refuse_if_node_was_removed(home)?;
+    refuse_unusable_directory(home)?;
     let is_new = !home.configuration().exists();
     let has_data = has_database(home.path());
     ensure!(

@@ -18,16 +18,17 @@ use packmaster_core::storage::view::FilePrefix;
 use packmaster_proto::admin::RemoveMember;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_server::disk::posix::PosixDisk;
-use packmaster_server::enrolment::copy;
-use packmaster_server::enrolment::creation_mark;
+use packmaster_server::enrolment::creation_mark::CreationMark;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
+use packmaster_server::enrolment::kind::{DirectoryKind, End, Standing};
+use packmaster_server::enrolment::{copy, mount_mark};
 use packmaster_server::node::datadir::import_mark::earlier_imports;
 use packmaster_server::system::{user_name, with_suffix};
 use packmaster_server::{errln, outln};
 
 use super::leftovers::Leftovers;
 use super::{
-    create_and_lock_directory, exit_code_advising_root, quoted_path, refuse_after_leave,
+    create_and_lock_directory, exit_code_advising_root, quoted_path, refuse_unusable_directory,
     stock_server,
 };
 use crate::client::host::{self, Purpose, RunningNode};
@@ -63,21 +64,7 @@ pub fn run(args: &Args) -> ExitCode {
 
 fn dissolve_cluster_and_export(args: &Args) -> Result<()> {
     let home = host::find_directory(args.data.as_deref(), Purpose::Node)?;
-    refuse_after_leave(&home)?;
-    if let Some(notice) = home.removal_notice() {
-        bail!(
-            "{notice}\nTo end the cluster, run `packmaster leave` on the host of a remaining member"
-        );
-    }
-    if let Some(original) =
-        host::originals_of(&home).first().filter(|_| copy::former_place(&home).is_some())
-    {
-        bail!(
-            "{}, and may lack commits. To end the original, run this command there.\n{}",
-            copy::notice(&home, original),
-            copy::answer_commands(&home)
-        );
-    }
+    refuse_unless_database(&home)?;
     let raw = home.read_node()?;
     let usual = || home.path().with_file_name(format!("{}-stock.durus", raw.cluster));
     let file = args.file.clone().unwrap_or_else(usual);
@@ -112,15 +99,16 @@ fn dissolve_cluster_and_export(args: &Args) -> Result<()> {
     }
     // If the new file has the name of the imported file, remove the marker file of that import.
     let imports = earlier_imports(&file, home.path());
-    for earlier in imports.iter().filter(|earlier| earlier.data_directory == home.path()) {
-        let _ = std::fs::remove_file(&earlier.marker_path);
+    for earlier in imports.iter().filter(|earlier| earlier.marker.data == home.path()) {
+        let _ = std::fs::remove_file(&earlier.marker.path);
     }
     let original = home.metadata()?.original;
     std::fs::rename(home.configuration(), home.left())?;
     packmaster_server::disk::private::sync_dir(home.path())?;
     if let Some(original) = original {
-        creation_mark::remove_markers(&original.path, home.path());
+        CreationMark::of_file(&original.path, home.path()).remove();
     }
+    mount_mark::remove_marker(home.path());
     outln!(
         "The node has stopped. {} has {described}, and is verified. To serve it:\n  {}",
         file.display(),
@@ -142,6 +130,32 @@ fn dissolve_cluster_and_export(args: &Args) -> Result<()> {
     print_cleanup_commands(&home, leftovers);
     Leftovers::delete_saved_file(&home);
     Ok(())
+}
+
+/// Refuses a directory that may lack commits.
+fn refuse_unless_database(home: &EnrolmentDirectory) -> Result<()> {
+    match DirectoryKind::of(home) {
+        DirectoryKind::Ended(end @ (End::Removed | End::Replaced(_))) => bail!(
+            "{}\nTo end the cluster, run `packmaster leave` on the host of a remaining member",
+            end.notice(home)
+        ),
+        DirectoryKind::Enrolled(Standing::Displaced)
+            if let Some(original) = host::originals_of(home).first() =>
+        {
+            bail!(
+                "{}, and may lack commits. To end the original, run this command there.\n{}",
+                copy::notice(home, original),
+                copy::answer_commands(home)
+            )
+        }
+        DirectoryKind::Enrolled(_)
+        | DirectoryKind::Ended(End::Left)
+        | DirectoryKind::CannotTell(_)
+        | DirectoryKind::Unmounted(_)
+        | DirectoryKind::Vacant
+        | DirectoryKind::ByHand
+        | DirectoryKind::CertificateOnly => refuse_unusable_directory(home),
+    }
 }
 
 fn print_cleanup_commands(home: &EnrolmentDirectory, leftovers: Leftovers) {

@@ -13,24 +13,25 @@ use packmaster_core::storage::task::CURRENT;
 use packmaster_server::config::single::{self, SingleNodeArgs};
 use packmaster_server::config::{Config, DurusAddress, OneOrMore, RawConfig, host_and_port};
 use packmaster_server::disk::posix::PosixDisk;
-use packmaster_server::enrolment::creation_mark;
+use packmaster_server::enrolment::creation_mark::CreationMark;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
+use packmaster_server::enrolment::kind::{DirectoryKind, End};
 use packmaster_server::enrolment::original::ImportedFileStamp;
 use packmaster_server::enrolment::{address, copy, issuer};
 use packmaster_server::node::admin::archiver::TAKEOVER_MARKER_FILE;
 use packmaster_server::node::datadir::prepare::{FIRST, check_import};
 use packmaster_server::node::init::import_database_file;
-use packmaster_server::outln;
 use packmaster_server::runtime::systemd::own_unit_name;
 use packmaster_server::security::Role;
 use packmaster_server::system::normalise_path;
+use packmaster_server::{errln, outln};
 
 use super::addresses::AddressOptions;
 use super::restore::{ServeRestoreArgs, UnfinishedRestore};
 use super::{
     check_addresses, check_service_conflicts, claim_to_start, create_and_lock_directory,
     directories_to_be_created, empty, exit_code_advising_root, exit_code_of, has_database,
-    imported, quoted_path, refuse_if_node_was_removed, remove_unused_new_dirs, service, stop,
+    imported, quoted_path, refuse_unusable_directory, remove_unused_new_dirs, service, stop,
     write_node_config,
 };
 use crate::client::units;
@@ -181,7 +182,7 @@ fn check_before_restore(args: &Args, file: &Path, home: &EnrolmentDirectory) -> 
     let mut given = config_of_options(args)?;
     let config = given.clone().check()?;
     check_file_and_log_paths(&config, &normalise_path(file)?, home)?;
-    refuse_if_node_was_removed(home)?;
+    refuse_unusable_directory(home)?;
     check_service_conflicts(home, args.service)?;
     refuse_duplicate_of_service(&config, home)?;
     choose_peer_and_http_ports(&args.single, &mut given, home, false);
@@ -207,7 +208,7 @@ fn set_up_directory(
 ) -> Result<bool> {
     let given = config_of_options(args)?;
     check_file_and_log_paths(&given.clone().check()?, file, home)?;
-    refuse_if_node_was_removed(home)?;
+    refuse_unusable_directory(home)?;
     if has_no_data_yet(home) && (!home.configuration().exists() || home.read_node()?.join.is_none())
     {
         check_may_create_database(args, &given, file, home)?;
@@ -360,7 +361,7 @@ fn write_config_and_certs(
     let has_file = import.is_some();
     if imports {
         raw.import = import;
-        creation_mark::remove_markers(file, home.path());
+        CreationMark::of_file(file, home.path()).remove();
     }
     write_node_config(home, raw)?;
     let data = home.path().display();
@@ -486,7 +487,20 @@ fn serve_read_only(single: &SingleNodeArgs, file: &Path) -> Result<()> {
     // After an import, the file itself is stale.
     let home = EnrolmentDirectory::new(&single::build_raw_config(single)?.data)?;
     let current = home.path().join(CURRENT);
-    let file = if current.exists() && !home.left().exists() {
+    let is_database = match DirectoryKind::of(&home) {
+        DirectoryKind::Unmounted(disk) => bail!(disk.notice(home.path())),
+        DirectoryKind::Ended(end @ (End::Removed | End::Replaced(_))) => {
+            errln!("warning: {}", end.notice(&home));
+            current.exists()
+        }
+        DirectoryKind::Ended(End::Left) => false,
+        DirectoryKind::CannotTell(_)
+        | DirectoryKind::Vacant
+        | DirectoryKind::ByHand
+        | DirectoryKind::CertificateOnly
+        | DirectoryKind::Enrolled(_) => current.exists(),
+    };
+    let file = if is_database {
         &current
     } else {
         imported::check_earlier_imports(file, None, true)?;

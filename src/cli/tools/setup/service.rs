@@ -17,9 +17,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use packmaster_server::enrolment::copy;
-use packmaster_server::enrolment::creation_mark;
+use packmaster_server::enrolment::creation_mark::CreationMark;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
+use packmaster_server::enrolment::records::Records;
+use packmaster_server::enrolment::{copy, mount_mark};
 use packmaster_server::security::Role;
 use packmaster_server::system::user_name;
 use packmaster_server::{errln, outln, proxy, sudo};
@@ -68,14 +69,13 @@ pub fn run(args: &Args) -> ExitCode {
 
 fn install_service(args: &Args) -> Result<()> {
     let home = find_directory(args.data.as_deref(), Purpose::InstallService)?;
-    super::refuse_after_leave(&home)?;
+    super::refuse_unusable_directory(&home)?;
     if args.print {
         let unit = place::existing_or_new_unit(&home)?;
         let plan = SystemdUnitSpec::new(unit, user::owner_of(home.path())?)?;
         outln!("{}", plan.render_unit_file()?.trim_end());
         return Ok(());
     }
-    super::refuse_if_node_was_removed(&home)?;
     if args.common_user {
         check_common_user_allowed(&home)?;
     }
@@ -86,7 +86,7 @@ fn install_service(args: &Args) -> Result<()> {
     }
     refuse_mixed_or_copied_dir(&home)?;
     super::settle(&home)?;
-    if home.role() == Some(Role::Proxy) && copy::former_place(&home).is_some() {
+    if home.role() == Some(Role::Proxy) && Records::read(&home).former_place.is_some() {
         proxy::set_up(&home, None, &[], None)?;
     }
     if let Some((left, own)) =
@@ -213,7 +213,7 @@ pub(super) fn install_start_and_wait(home: &EnrolmentDirectory) -> Result<()> {
         outln!("{} runs as a service, but has no data yet.\n{step}", home.title());
         return Ok(());
     }
-    write_creation_marker(home);
+    write_markers(home);
     // A new member learns the archive's directory from the cluster.
     if SystemdUnitSpec::new(unit.clone(), plan.user)?.render_unit_file()?
         != plan.render_unit_file()?
@@ -227,10 +227,13 @@ pub(super) fn install_start_and_wait(home: &EnrolmentDirectory) -> Result<()> {
     Ok(())
 }
 
-/// Writes the node's marker file, which the sandbox of the service forbids. If that fails, the unit still keeps `serve`
-/// from replacing a missing directory.
-fn write_creation_marker(home: &EnrolmentDirectory) {
-    let _ = creation_mark::write_marker_if_needed(home);
+/// Writes the node's marker files, which the sandbox of the service forbids. If that fails, the unit still keeps
+/// `serve` from replacing a missing directory.
+fn write_markers(home: &EnrolmentDirectory) {
+    let _ = CreationMark::of_served(home).map(|mark| mark.write());
+    if home.is_node() {
+        mount_mark::mark_present_disk(home.path(), None);
+    }
 }
 
 /// Refuses a directory with unrelated files, which the service's user would get too, and a copy of a service's
@@ -288,6 +291,21 @@ fn write_and_enable_unit(home: &EnrolmentDirectory, chooses_user: bool) -> Resul
     install_unit(unit, chooses_user || SystemdUnit::left_by(home).is_some())
 }
 
+/// Brings the text of a unit up to this release, without starting or enabling it.
+pub(crate) fn rewrite_unit(unit: SystemdUnit) -> Result<()> {
+    check_user_may_change_unit(&unit)?;
+    let user = user::owner_of(unit.node_dir.path())?;
+    write_unit_files(&SystemdUnitSpec::new(unit, user)?)
+}
+
+fn write_unit_files(plan: &SystemdUnitSpec) -> Result<()> {
+    let own = (plan.unit.file.clone(), plan.render_unit_file()?);
+    for (file, text) in [own].into_iter().chain(plan.render_socket_drop_in()?) {
+        environment::write_file_atomically(&file, &text, 0o644)?;
+    }
+    plan.unit.run_systemctl(&["daemon-reload"]).map(drop)
+}
+
 fn install_unit(unit: SystemdUnit, chooses_user: bool) -> Result<SystemdUnitSpec> {
     let home = &unit.node_dir.clone();
     if unit.is_packaged() || place::is_packaged_program(home.identity()?.role) {
@@ -298,18 +316,12 @@ fn install_unit(unit: SystemdUnit, chooses_user: bool) -> Result<SystemdUnitSpec
     if chooses_user {
         user = user::choose_non_root_user(&SystemdUnitSpec::new(unit.clone(), user)?)?;
     }
-    write_creation_marker(home);
+    write_markers(home);
     let plan = SystemdUnitSpec::new(unit, user)?;
     user::give_root_files_to_user(&home.path().canonicalize()?, user)
         .with_context(|| format!("cannot change the owner of {}", home.path().display()))?;
     let unit = &plan.unit;
-    for (file, text) in [(unit.file.clone(), plan.render_unit_file()?)]
-        .into_iter()
-        .chain(plan.render_socket_drop_in()?)
-    {
-        environment::write_file_atomically(&file, &text, 0o644)?;
-    }
-    unit.run_systemctl(&["daemon-reload"])?;
+    write_unit_files(&plan)?;
     // Only its socket starts a packaged proxy.
     let enabled = text::proxy_socket_unit_name(unit).unwrap_or_else(|| unit.name.clone());
     unit.run_systemctl(&["enable", "--quiet", &enabled])?;
@@ -371,6 +383,10 @@ fn uninstall_service(given: Option<&Path>) -> Result<()> {
         unit.removal_command()
     );
     remove_unit(&unit)?;
+    // The unit's message advises this command if the disk is lost. A new disk may then be mounted elsewhere.
+    if !Records::read(&home).is_ours() {
+        mount_mark::remove_marker(home.path());
+    }
     let variables = environment::environment_file_path(&unit);
     outln!(
         "{} is stopped and removed. So is its environment file, {}.",

@@ -1,9 +1,9 @@
-//! A copy of a data directory that runs before an administrator has said what it is.
+//! Other copies of a node's data on its host: directories that no administrator has decided on, and the imported file.
 
-use packmaster_proto::control::{EnrolmentReport, NodeReport};
+use packmaster_proto::control::{EnrolmentReport, NodeReport, twin};
 
 use super::{Facts, Finding};
-use crate::next_step::{ctl, quoted};
+use crate::next_step::{ctl, quoted, run};
 
 /// The code of the problem that a node runs in a copy of another directory of its host.
 pub const DIRECTORY_COPIED_CODE: &str = "directory_copied";
@@ -42,6 +42,51 @@ pub(super) fn find_missing_originals(facts: &Facts<'_>) -> Vec<Finding> {
             "completes the move from {original}, unless that is only on a disk that is not mounted"
         );
         Some(Finding::new(text, ctl(format!("copy replace-original --data {own}"), why)).suggest())
+    })
+}
+
+pub(super) fn find_newer_directories(facts: &Facts<'_>) -> Vec<Finding> {
+    find_for_each_node(facts, |own, enrolment| {
+        let twin = enrolment.twin.as_ref()?;
+        let [path, record] = [&twin.path, &twin.record].map(|path| quoted(path));
+        let switch = run(
+            format!(
+                "packmaster serve --stop --data {own} && packmaster ctl copy replace-original --data {path}"
+            ),
+            format!(
+                "if your applications need those commits; this stops the node. If that directory is a staging site, \
+                 run this instead: packmaster ctl copy new-database --data {path}"
+            ),
+        );
+        let (commits, advice) = match twin.finding() {
+            twin::Finding::Newer => ("has commits that this node lacks", switch),
+            twin::Finding::MayBeNewer => ("may have commits that this node lacks", switch),
+            twin::Finding::Unavailable => {
+                let why = format!(
+                    "shows the state of that directory. Only if it is gone for good, or its commits are not needed: \
+                     rm {record}"
+                );
+                (
+                    "cannot be compared with it now",
+                    run(format!("packmaster status --data {path}"), why),
+                )
+            }
+        };
+        let text = format!("{path} has run in place of {own}, and {commits}.");
+        Some(Finding::new(text, advice).advise_first())
+    })
+}
+
+pub(super) fn find_doubtful_locks(facts: &Facts<'_>) -> Vec<Finding> {
+    find_for_each_node(facts, |_, enrolment| {
+        let file = quoted(Some(&enrolment.original_maybe_used).filter(|path| !path.is_empty())?);
+        let text = format!(
+            "A program has locked {file}, or a snapshot of it. The node cannot see which. What is written to that file \
+             does not reach the cluster."
+        );
+        let advice =
+            run(format!("sudo fuser -v {file}"), "shows whether a program has the file open");
+        Some(Finding::new(text, advice).suggest())
     })
 }
 

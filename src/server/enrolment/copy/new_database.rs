@@ -5,14 +5,14 @@
 //! rest. A running node restarts when it sees the marker.
 
 use std::ops::Range;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::{fs, io};
 
 use packmaster_core::control::ARCHIVE;
 use packmaster_core::datadir::files::is_dropped_from_copy;
 use packmaster_core::storage::task::{CURRENT, FIRST};
 
-use super::{Answer, record_answer, stored_state};
+use super::{record_answer, stored_state};
 use crate::config::{PEER_PORT, RawConfig, RawListen, RawMember, host_and_port};
 use crate::disk::posix::DirLock;
 use crate::disk::private::sync_dir;
@@ -22,21 +22,14 @@ use crate::enrolment::address::{
 use crate::enrolment::home::{EnrolmentDirectory, EnrolmentMetadata, file_error, replace_file};
 use crate::enrolment::issuer::create_ca_and_first_cert;
 use crate::enrolment::original::ImportedFileStamp;
+use crate::enrolment::records::{Answer, Records, new_database_order_path};
 use crate::enrolment::{Result, refuse};
 
 /// The ports for clients that a copy tries. The guide's staging copy has the first one.
 const COPY_PORTS: Range<u16> = 2980..NODE_PORTS.end;
 
-fn order_path(home: &EnrolmentDirectory) -> PathBuf {
-    home.path().join("new-database")
-}
-
-pub fn is_new_database_ordered(home: &EnrolmentDirectory) -> bool {
-    order_path(home).exists()
-}
-
 pub fn order_new_database(home: &EnrolmentDirectory) -> Result<()> {
-    if is_new_database_ordered(home) {
+    if Records::read(home).is_new_database_ordered {
         return Ok(());
     }
     if !home.path().join(CURRENT).is_file() {
@@ -46,7 +39,7 @@ pub fn order_new_database(home: &EnrolmentDirectory) -> Result<()> {
         ));
     }
     replace_file(
-        &order_path(home),
+        &new_database_order_path(home),
         "The next start makes this directory a database of its own.\n",
         0o644,
     )
@@ -102,7 +95,7 @@ pub fn become_new_database(home: &EnrolmentDirectory, _lock: &DirLock) -> Result
     create_ca_and_first_cert(home, &raw.cluster, &raw.node)?;
     home.write_node(&raw)?;
     record_answer(home, Answer::NewDatabase)?;
-    fs::remove_file(order_path(home))
+    fs::remove_file(new_database_order_path(home))
         .and_then(|()| sync_dir(home.path()))
         .map_err(failed)
 }

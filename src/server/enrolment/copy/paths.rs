@@ -6,6 +6,7 @@ use crate::enrolment::Result;
 use crate::enrolment::creation_mark;
 use crate::enrolment::home::EnrolmentDirectory;
 use crate::enrolment::original::ImportedFileStamp;
+use crate::enrolment::records::Records;
 use crate::system::parent;
 
 /// A running copy repeats the search every second.
@@ -38,7 +39,7 @@ fn path_in_new_place(path: &Path, mut former: &Path, mut present: &Path) -> Opti
 
 /// The configuration is written last, so an interrupted call is repeated at the next start.
 pub(super) fn rewrite(home: &EnrolmentDirectory, former: &EnrolmentDirectory) -> Result<()> {
-    let is_copy = super::awaits_answer(home);
+    let is_copy = Records::read(home).awaits_answer();
     let carried = |path: &Path| path_in_new_place(path, former.path(), home.path());
     let existing = |path: &Path| carried(path).filter(|path| path.exists());
     let own = |path: PathBuf| existing(&path).or((!is_copy).then_some(path));

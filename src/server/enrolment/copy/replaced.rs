@@ -4,43 +4,40 @@ use std::io;
 
 use rustix::io::Errno;
 
-use super::{earlier_places, former_place, is_original, originals_of, paths, read_record};
+use super::{is_original, originals_of, paths};
 use crate::disk::posix::{DirLock, PosixDisk};
-use crate::enrolment::home::EnrolmentDirectory;
+use crate::enrolment::home::{EnrolmentDirectory, replace_file};
+use crate::enrolment::records::{self, Records};
 use crate::enrolment::{EnrolmentError, Result, refuse};
 use crate::security::SecurityError;
-
-/// Whether the directory has moved or was copied, and so may have an original to replace.
-pub fn has_come_from_elsewhere(home: &EnrolmentDirectory) -> bool {
-    !earlier_places(home).is_empty() || !left_places(home).is_empty()
-}
-
-fn left_places(home: &EnrolmentDirectory) -> Vec<EnrolmentDirectory> {
-    let paths = read_record(home).unwrap_or_default().left_places;
-    paths.iter().flat_map(|path| EnrolmentDirectory::new(path)).collect()
-}
 
 /// Whether the node in `home` has moved away from `place`, or has replaced the directory there. False for a copy that
 /// awaits an answer.
 pub fn has_left(home: &EnrolmentDirectory, place: &EnrolmentDirectory) -> bool {
-    let is_own_record = former_place(home).is_none() && !super::awaits_answer(home);
-    is_own_record && !home.is_same(place) && left_places(home).iter().any(|it| it.is_same(place))
+    let records = Records::read(home);
+    let is_own_record = records.former_place.is_none() && !records.awaits_answer();
+    is_own_record
+        && !home.is_same(place)
+        && records.left_places().iter().any(|it| it.is_same(place))
 }
 
-/// Like `originals_of`, and also an original that was renamed before the copy's first start. That start has taken the
-/// copy for a directory that has moved.
+/// Like `originals_of`, and also the twins that can start although the directory has taken itself for moved: one that
+/// was renamed before the copy's first start, one that has come back or could not be marked, and a stand-in.
 pub fn originals_to_replace(
     home: &EnrolmentDirectory,
     in_use: &[EnrolmentDirectory],
 ) -> Vec<EnrolmentDirectory> {
     let mut originals = originals_of(home, in_use);
-    let places = former_place(home).into_iter().chain(left_places(home));
-    for other in places.flat_map(|place| paths::after_rename(place.path())) {
+    let records = Records::read(home);
+    let places =
+        Vec::from_iter(records.former_place.clone().into_iter().chain(records.left_places()));
+    let renamed = Vec::from_iter(places.iter().flat_map(|place| paths::after_rename(place.path())));
+    for other in places.into_iter().chain(renamed).chain(records.stand_in.map(|it| it.directory)) {
         let is_known = originals.iter().any(|known| known.is_same(&other));
         if !is_known
             && other.is_copy_of(home)
-            && !super::awaits_answer(&other)
-            && is_original(&other, home)
+            && !Records::read(&other).awaits_answer()
+            && is_original(&other, home, &[])
         {
             originals.push(other);
         }
@@ -72,12 +69,8 @@ pub fn mark_as_replaced(
     }
 }
 
-/// Whether the files of its `replacement` were copied back over a replaced directory. `rsync -a` leaves the marker.
-pub(in crate::enrolment) fn has_moved_back(
-    home: &EnrolmentDirectory,
-    replacement: &EnrolmentDirectory,
-) -> bool {
-    former_place(home).is_some_and(|former| {
-        former.is_same(replacement) || left_places(home).iter().any(|place| place.is_same(home))
-    })
+/// Keeps the original from starting, at its path or at any other, since its copy will be mounted on that path.
+pub fn mark_as_mounted_over(original: &EnrolmentDirectory) -> Result<()> {
+    let text = format!("{}{}\n", records::MOUNTED_OVER_TEXT, original.path().display());
+    replace_file(&records::removal_path(original), &text, 0o644)
 }

@@ -15,13 +15,11 @@ use packmaster_core::shelf::{INDEX_BYTES_MIN, Shelf, ShelfError};
 use packmaster_core::storage::reserve;
 use packmaster_core::types::{BootId, NodeId};
 use packmaster_proto::control;
-use slog::{Logger, info};
+use slog::Logger;
 
 use super::NodeError;
 use crate::config::{Config, memory};
 use crate::disk::HashBehind;
-use crate::enrolment::home::EnrolmentDirectory;
-use crate::enrolment::{copy, creation_mark};
 use crate::node::datadir::identity::{self, IdentityError, mark_first_start_complete, new_boot_id};
 use crate::node::datadir::prepare::{PrepareError, PreparedDataDirectory, lock, prepare_locked};
 use crate::node::datadir::salvage::ChecksumFileBackup;
@@ -67,10 +65,7 @@ pub(in crate::node) fn begin(
     let (before, verified) = kept.unzip();
     let (locked, imported) = match before {
         Some(PreparedDataDirectory { disk, lock, imported, .. }) => ((disk, lock), imported),
-        None => {
-            creation_mark::refuse_if_database_lost(config)?;
-            (lock(config)?, None)
-        }
+        None => (lock(config)?, None),
     };
     on_locked();
     let mut prepared = prepare_locked(locked, config, new_disk, log)?;
@@ -85,12 +80,6 @@ pub(in crate::node) fn begin(
         checksums.save_if_damage_found(&*prepared.disk, log);
     }
     mark_first_start_complete(&*prepared.disk, &config.cluster, config.node, prepared.known)?;
-    let home = EnrolmentDirectory::from_node_config(config);
-    if let Some(Err(error)) = home.as_ref().map(creation_mark::write_marker_if_needed) {
-        info!(log, "if the data directory is lost while no other member runs, `serve` creates an empty database";
-            "why" => %error);
-    }
-    home.iter().for_each(copy::record_as_stand_in);
     join::remove_announced_uuid_file(&*prepared.disk).map_err(IdentityError::from)?;
     Ok(StartedNode { data_directory: prepared, boot_id, core, raft_log })
 }

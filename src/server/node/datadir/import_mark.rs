@@ -8,16 +8,15 @@
 //! changed. If its directory cannot be written, the marker goes beside the data directory.
 
 use std::collections::BTreeSet;
-use std::os::unix::ffi::OsStrExt;
+use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
 
 use packmaster_core::admin::render::shell::quoted;
 use packmaster_core::datadir::rescue;
 use packmaster_core::raft::RaftLog;
 use packmaster_core::storage::task::CURRENT;
-use packmaster_core::storage::{Disk, DiskError, whole};
+use packmaster_core::storage::{Disk, DiskError};
 use packmaster_proto::control::Imported;
 use slog::{Logger, warn};
 
@@ -25,10 +24,9 @@ use super::identity;
 use super::prepare::{FIRST, PrepareError};
 use crate::config::Config;
 use crate::disk::posix::PosixDisk;
+use crate::enrolment::markers::{self, Marker, MarkerKind, markers_in};
 use crate::runtime::process_info::IN_PLAYGROUND;
-use crate::system::{wall_us, with_suffix};
-
-const MARKER_NAME_SUFFIX: &str = ".imported-";
+use crate::system::wall_us;
 
 /// The marker file for one imported file and one data directory. The marker need not exist.
 pub(in crate::node) struct ImportMarkerFile {
@@ -59,9 +57,8 @@ impl ImportMarkerFile {
         }
         let file = absolute(config.import.as_ref()?);
         let data_directory = absolute(&config.data);
-        let hash = crc32c::crc32c(data_directory.as_os_str().as_bytes());
-        let suffix = format!("{MARKER_NAME_SUFFIX}{hash:08x}");
-        let marker_paths = [&file, &data_directory].map(|path| with_suffix(path, &suffix));
+        let marker_paths = [&file, &data_directory]
+            .map(|path| MarkerKind::Imported.path_beside(path, &data_directory));
         Some(ImportMarkerFile { file, data_directory, marker_paths })
     }
 
@@ -116,28 +113,27 @@ impl ImportMarkerFile {
     }
 
     fn compare_with_file(&self, marker_path: &Path) -> MarkMatch {
-        match (fs::read_to_string(marker_path), file_size_and_mtime_line(&self.file)) {
-            (Err(error), _) if error.kind() == io::ErrorKind::NotFound => MarkMatch::Nothing,
-            (Ok(_), None) => MarkMatch::Same,
-            (Ok(text), Some(version)) if text.lines().any(|line| line == version) => {
+        let marker = Marker::read(marker_path.to_owned());
+        match file_size_and_mtime_line(&self.file) {
+            _ if matches!(marker_path.try_exists(), Ok(false)) => MarkMatch::Nothing,
+            None => MarkMatch::Same,
+            Some(version) if marker.is_some_and(|marker| marker.has_line(&version)) => {
                 MarkMatch::Same
             }
-            _ => MarkMatch::Other,
+            Some(_) => MarkMatch::Other,
         }
     }
 
     fn write(&self, marker_path: &Path) -> Result<(), DiskError> {
         // Without the file, no start can import it.
         let Some(version) = file_size_and_mtime_line(&self.file) else { return Ok(()) };
-        let Some(directory) = marker_path.parent() else { return Ok(()) };
-        let Some(name) = marker_path.file_name() else { return Ok(()) };
         let text = format!(
             "packmaster has imported a file into a data directory, and does not do so again while this mark exists.\n\
              import: {}\ndata: {}\n{version}\n",
             self.file.display(),
             self.data_directory.display()
         );
-        whole::write(&PosixDisk::new(directory), &name.to_string_lossy(), text.as_bytes())
+        markers::write(marker_path, text.as_bytes())
     }
 }
 
@@ -150,37 +146,11 @@ fn file_size_and_mtime_line(file: &Path) -> Option<String> {
 
 /// An import that a marker file records.
 pub struct EarlierImport {
-    pub marker_path: PathBuf,
+    pub marker: Marker,
     /// The path of the imported file at the time of the import.
     pub imported_file: PathBuf,
-    pub data_directory: PathBuf,
     /// The file has not been written since, or is gone.
     pub is_unchanged: bool,
-}
-
-/// The markers in a directory, each with its text. None is compared with a file yet.
-pub(super) fn marks_in(directory: &Path) -> impl Iterator<Item = (EarlierImport, String)> {
-    fs::read_dir(directory).into_iter().flatten().flatten().filter_map(|entry| {
-        let marker_path = entry.path();
-        let name = entry.file_name().into_string().ok()?;
-        let (file, _) = name.rsplit_once(MARKER_NAME_SUFFIX).filter(|(_, hash)| hash.len() == 8)?;
-        let text = fs::read_to_string(&marker_path).ok()?;
-        let data_directory = field(&text, "data: ")?;
-        let is_spare = data_directory.ends_with(file);
-        let recorded = field(&text, "import: ").filter(|_| is_spare);
-        let imported_file = recorded.unwrap_or_else(|| marker_path.with_file_name(file));
-        let is_unchanged = false;
-        Some((EarlierImport { marker_path, imported_file, data_directory, is_unchanged }, text))
-    })
-}
-
-fn field(text: &str, key: &str) -> Option<PathBuf> {
-    text.lines().find_map(|line| line.strip_prefix(key)).map(PathBuf::from)
-}
-
-/// The path that the imported file had when this marker was written.
-pub(super) fn recorded_file(marker: &Path) -> Option<PathBuf> {
-    field(&fs::read_to_string(marker).ok()?, "import: ")
 }
 
 /// The imports of this file into any directory, also through a link, or before the file was renamed. Their markers
@@ -193,11 +163,15 @@ pub fn earlier_imports(file: &Path, data: &Path) -> Vec<EarlierImport> {
     names.extend(file.canonicalize().or(target));
     let places = names.iter().map(PathBuf::as_path).chain([data]).filter_map(Path::parent);
     let mut found = Vec::new();
-    for (import, text) in BTreeSet::from_iter(places).into_iter().flat_map(marks_in) {
-        let is_same_version = text.lines().any(|line| Some(line) == version.as_deref());
-        if names.contains(&import.imported_file) || is_same_version {
+    let all = BTreeSet::from_iter(places).into_iter().flat_map(markers_in);
+    for marker in all.filter(|marker| marker.kind == MarkerKind::Imported) {
+        let is_spare = marker.data.file_name() == marker.neighbour.file_name();
+        let recorded = marker.imported_file().filter(|_| is_spare);
+        let imported_file = recorded.unwrap_or_else(|| marker.neighbour.clone());
+        let is_same_version = version.as_ref().is_some_and(|version| marker.has_line(version));
+        if names.contains(&imported_file) || is_same_version {
             let is_unchanged = is_same_version || version.is_none();
-            found.push(EarlierImport { is_unchanged, ..import });
+            found.push(EarlierImport { marker, imported_file, is_unchanged });
         }
     }
     found

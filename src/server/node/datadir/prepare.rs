@@ -296,16 +296,17 @@ mod tests {
             names
         };
         // The code that waits for free space, writes a configuration, marks an import, locks an original, or looks for
-        // the cluster or its id reads no data file.
+        // the cluster or its id reads no data file. The comparison with a twin serves none of the bytes that it reads.
         assert_eq!(
             users("PosixDisk"),
             [
                 "disk/posix.rs",
                 "disk/posix/blocks.rs",
+                "enrolment/commits.rs",
                 "enrolment/copy.rs",
                 "enrolment/copy/replaced.rs",
-                "enrolment/creation_mark.rs",
                 "enrolment/home.rs",
+                "enrolment/markers.rs",
                 "enrolment/redeem.rs",
                 "node/datadir/import_mark.rs",
                 "node/datadir/prepare.rs",

@@ -13,19 +13,23 @@ use packmaster_core::control::ARCHIVE_URL;
 use packmaster_core::datadir::orphans::ORPHANS_DIRECTORY;
 use packmaster_core::next_step::quoted;
 use packmaster_server::disk::posix::DirLock;
-use packmaster_server::enrolment::copy::{self, Answer};
+use packmaster_server::enrolment::commits::{Evidence, has_all_commits};
 use packmaster_server::enrolment::home::EnrolmentDirectory;
+use packmaster_server::enrolment::records::{Answer, Records};
+use packmaster_server::enrolment::{copy, twin};
 use packmaster_server::node::admin::archiver::TAKEOVER_MARKER_FILE;
 use packmaster_server::root::give_to_owner;
+use rustix::fs::{Access, access};
 
 use super::{shown, wait_until};
-use crate::client::host::{self, Evidence};
+use crate::client::host;
+use crate::client::process;
 use crate::client::units::SystemdUnit;
 use crate::tools::command_line_with_flag;
 use crate::tools::setup::service;
 
 /// An original that cannot start while this exists.
-struct StoppedOriginal<'a> {
+pub(super) struct StoppedOriginal<'a> {
     home: &'a EnrolmentDirectory,
     /// Whether the copy has its commits.
     evidence: Evidence,
@@ -38,13 +42,27 @@ pub(super) fn run(
     deadline: Instant,
 ) -> Result<String> {
     let path = shown(home);
-    ensure!(!copy::is_new_database_ordered(home), "{path} is becoming a new database");
-    let mut lines = if copy::answer_of(home) == Some(Answer::ReplacesOriginal) {
+    let records = Records::read(home);
+    ensure!(!records.is_new_database_ordered, "{path} is becoming a new database");
+    ensure!(
+        records.has_come_from_elsewhere(),
+        "{path} is not a copy of a directory of this host, so there is nothing to replace. Name the copy with --data. \
+         A directory that a link or a mount keeps at its former path needs no such command"
+    );
+    let originals = copy::originals_to_replace(home, &host::directories_in_use());
+    // An original on a read-only disk was not marked, and may have become writable since.
+    let can_be_marked =
+        |original: &EnrolmentDirectory| access(original.path(), Access::WRITE_OK).is_ok();
+    let mut lines = if records.answer == Some(Answer::ReplacesOriginal)
+        && !originals.iter().any(can_be_marked)
+    {
         vec![format!("{path} has replaced its original already.")]
     } else {
-        replace(home, accepts_loss)?
+        replace(home, &originals, accepts_loss)?
     };
-    lines.extend(service::move_left_unit(home)?);
+    let is_stopped = || process::find_pid_using(home).is_none();
+    let start = || is_stopped().then(|| format!("To start it: {}", host::start_command(home)));
+    lines.extend(service::move_left_unit(home)?.or_else(start));
     let is_copy = |status: Status| {
         let mut codes = status.problems.iter().map(|problem| problem.code.as_str());
         codes.any(|code| [DIRECTORY_COPIED_CODE, ORIGINAL_MISSING_CODE].contains(&code))
@@ -56,20 +74,19 @@ pub(super) fn run(
 }
 
 /// Returns the lines to print.
-fn replace(home: &EnrolmentDirectory, accepts_loss: bool) -> Result<Vec<String>> {
+fn replace(
+    home: &EnrolmentDirectory,
+    originals: &[EnrolmentDirectory],
+    accepts_loss: bool,
+) -> Result<Vec<String>> {
     let path = shown(home);
-    let originals = copy::originals_to_replace(home, &host::directories_in_use());
-    ensure!(
-        copy::has_come_from_elsewhere(home),
-        "{path} is not a copy of a directory of this host, so there is nothing to replace. Name the copy with --data. \
-         A directory that a link or a mount keeps at its former path needs no such command"
-    );
     let stopped = originals.iter().map(|original| check(home, original, accepts_loss));
     let stopped = stopped.collect::<Result<Vec<_>>>()?;
-    let mut places = copy::missing_originals(home).into_iter().chain(copy::former_place(home));
+    let mut places =
+        copy::missing_originals(home).into_iter().chain(Records::read(home).former_place);
     let missing = places.rfind(|place| !place.has_metadata());
-    copy::record_place(home, &originals)?;
-    copy::record_as_stand_in(home);
+    copy::record_place(home, originals)?;
+    twin::record_as_stand_in(home, originals);
     let mut lines = vec![format!("{path} has replaced its original.")];
     for original in &stopped {
         allow_new_timeline(home)?;
@@ -87,7 +104,7 @@ fn replace(home: &EnrolmentDirectory, accepts_loss: bool) -> Result<Vec<String>>
     Ok(lines)
 }
 
-fn check<'a>(
+pub(super) fn check<'a>(
     home: &EnrolmentDirectory,
     original: &'a EnrolmentDirectory,
     accepts_loss: bool,
@@ -104,11 +121,11 @@ fn check<'a>(
         "{path} is an incomplete copy: its Raft log is missing or damaged. Nothing is replaced. Copy {from} again, \
          into a new directory"
     );
-    let evidence = host::has_all_commits(home, original);
+    let evidence = has_all_commits(home, original);
     let anyway = command_line_with_flag("--accept-loss");
     let may_have_own_commits = || {
-        let has_run = copy::former_place(home).is_none();
-        has_run && !matches!(host::has_all_commits(original, home), Evidence::Yes)
+        let has_run = home.has_metadata() && Records::read(home).former_place.is_none();
+        has_run && !matches!(has_all_commits(original, home), Evidence::Yes)
     };
     match &evidence {
         Evidence::No if !accepts_loss && may_have_own_commits() => bail!(
@@ -128,16 +145,24 @@ fn check<'a>(
     }
 }
 
-/// Marks the original, and says what may become of it.
-fn retire(original: &StoppedOriginal<'_>, home: &EnrolmentDirectory) -> Result<String> {
-    let from = shown(original.home);
+/// A sentence, unless the original can be deleted.
+pub(super) fn reason_to_keep(
+    original: &StoppedOriginal<'_>,
+    home: &EnrolmentDirectory,
+) -> Option<String> {
     let keep = match original.evidence {
         Evidence::Yes if !has_own_orphans(original.home, home) => None,
         Evidence::Yes => Some("its directory `orphans` has data that the copy lacks"),
         Evidence::No => Some("it has commits that the copy lacks"),
         Evidence::Unknown(_) => Some("it may have commits that the copy lacks"),
     };
-    let keep = keep.map(|why| format!(" Keep it: {why}."));
+    keep.map(|why| format!("Keep it: {why}."))
+}
+
+/// Marks the original, and says what may become of it.
+fn retire(original: &StoppedOriginal<'_>, home: &EnrolmentDirectory) -> Result<String> {
+    let from = shown(original.home);
+    let keep = reason_to_keep(original, home).map(|sentence| format!(" {sentence}"));
     Ok(match copy::mark_as_replaced(original.home, home)? {
         None => format!("{from} no longer starts.{}", keep.unwrap_or(" It can be deleted.".into())),
         Some(why) => format!(

@@ -13,6 +13,7 @@ use packmaster_core::datadir::survivors::Survivors;
 use packmaster_server::config::host_and_port;
 use packmaster_server::disk::posix::{DirLock, PosixDisk};
 use packmaster_server::enrolment::home::EnrolmentDirectory;
+use packmaster_server::enrolment::kind::Standing;
 
 use crate::client::StatusRequestError::{Absent, Running};
 use crate::client::host::{self, Choice, Purpose};
@@ -56,7 +57,7 @@ impl SearchResult {
         let named = Vec::from_iter(places.iter().map(PathBuf::from).filter(|place| place.is_dir()));
         let mut all = host::inventory(&named);
         // A spare copy must not be rescued while its original works.
-        for entry in all.iter_mut().filter(|entry| entry.standing != host::Standing::Copy) {
+        for entry in all.iter_mut().filter(|entry| entry.standing != Standing::Copy) {
             entry.cluster = entry.family;
         }
         let relays = match host::choose(&all, Purpose::Cluster) {

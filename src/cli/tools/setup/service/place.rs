@@ -100,8 +100,7 @@ pub(in crate::tools::setup) fn packaged_directory(
 
 /// The directory of the service with this name, if it is missing. Its disk may just not be mounted.
 pub(in crate::tools::setup) fn unmounted_directory(name: &str) -> Option<EnrolmentDirectory> {
-    let is_meant =
-        |unit: &SystemdUnit| unit.answers_to(name) && unit.missing_directory_message().is_some();
+    let is_meant = |unit: &SystemdUnit| unit.answers_to(name) && unit.is_directory_missing();
     Some(units::installed().into_iter().find(is_meant)?.node_dir)
 }
 

@@ -174,8 +174,16 @@ impl SystemdUnitSpec {
         } else {
             "After=network-online.target\nWants=network-online.target\nStartLimitIntervalSec=0\n"
         };
-        // After `packmaster leave` the configuration is gone.
-        writeln!(text, "{CONDITION}{config}\n\n[Service]")?;
+        writeln!(text, "{CONDITION}{config}")?;
+        if self.role == Role::Node {
+            let left = escape_path_for_unit(&unit.node_dir.left())?;
+            writeln!(
+                text,
+                "# Commands find the directory by the line above. It is reset, so that a start without the disk fails \
+                 with a message.\n{CONDITION}\n# After `packmaster leave`, the start is skipped.\n{CONDITION}!{left}"
+            )?;
+        }
+        text += "\n[Service]\n";
         if unit.is_packaged() {
             text += "EnvironmentFile=\nExecStart=\n";
         } else if let (Role::Proxy, Some(address)) = (self.role, self.client_addresses.first()) {

@@ -4,6 +4,7 @@ use anyhow::{Result, bail, ensure};
 
 use crate::enrolment::copy;
 use crate::enrolment::home::EnrolmentDirectory;
+use crate::enrolment::records::Records;
 
 #[derive(Clone)]
 pub(super) struct CopyGuard {
@@ -21,7 +22,8 @@ impl CopyGuard {
 
     /// An original that vanishes beside a running copy may only be on its way to another place.
     pub fn check_may_use_archive(&self) -> Result<()> {
-        let Some(home) = self.home.as_ref().filter(|home| copy::awaits_answer(home)) else {
+        let Some(home) = self.home.as_ref().filter(|home| Records::read(home).awaits_answer())
+        else {
             return Ok(());
         };
         if let Some(original) = copy::original_of_running(home) {

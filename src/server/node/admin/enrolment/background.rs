@@ -22,8 +22,10 @@ use super::{
 use crate::config::{OneOrMore, host_and_port};
 use crate::enrolment::home::EnrolmentDirectory;
 use crate::enrolment::ledger::EnrolmentLedger;
+use crate::enrolment::original::Usage;
+use crate::enrolment::records::Records;
 use crate::enrolment::renewal::{self, CERT_REFRESH_INTERVAL, FailureChangeLogger};
-use crate::enrolment::{EnrolmentError, Result, copy};
+use crate::enrolment::{EnrolmentError, Result, copy, twin};
 use crate::node::admin::admin_gateway::AdminGateway;
 use crate::outln;
 use crate::runtime::reactor::InputSender;
@@ -126,7 +128,7 @@ pub(in crate::node) async fn run_background(
 }
 
 fn is_restart_ordered(this: &EnrolmentService) -> Result<bool> {
-    Ok(copy::is_new_database_ordered(&this.directory))
+    Ok(Records::read(&this.directory).is_new_database_ordered)
 }
 
 fn record_joined(this: &EnrolmentService) -> Result<()> {
@@ -148,6 +150,10 @@ fn warn_of_new_problems(report: &EnrolmentReport, previous: &EnrolmentReport, lo
             the cluster. Stop that program. Renaming the file ends this warning";
             "file" => &report.original_used);
     }
+    if let Some(twin) = report.twin.as_ref().filter(|_| previous.twin.is_none()) {
+        warn!(log, "another directory has run in place of this node, and may have commits that this node lacks: see \
+            `packmaster status`"; "directory" => &twin.path);
+    }
     if report.key_error != previous.key_error && !report.key_error.is_empty() {
         warn!(log, "this node cannot use its copy of the CA key"; "why" => &report.key_error);
     }
@@ -155,8 +161,12 @@ fn warn_of_new_problems(report: &EnrolmentReport, previous: &EnrolmentReport, lo
 
 fn build_enrolment_report(this: &EnrolmentService) -> Result<EnrolmentReport> {
     let bundle = TrustBundle::read(&this.directory.tls())?;
-    let original = this.directory.metadata()?.original;
-    let used = original.filter(|original| original.is_used());
+    let imported = this.directory.metadata()?.original.map(|file| (file.usage(), file.path));
+    let imported_if = |wanted: Usage| {
+        let file = imported.as_ref().filter(|(usage, _)| *usage == wanted);
+        file.map_or_else(String::new, |(_, path)| path.display().to_string())
+    };
+    let twin = twin::report(&this.directory).map(Box::new);
     let issuer = lock(&this.issuer);
     let has_key = issuer.has_key();
     let key_error = if has_key { None } else { issuer.ca_key_error() };
@@ -185,7 +195,9 @@ fn build_enrolment_report(this: &EnrolmentService) -> Result<EnrolmentReport> {
             .is_some_and(|it| copy::have_same_address(it, &this.directory)),
         copy_of: path_of(original),
         missing_original: path_of(copy::missing_original_of_running(&this.directory)),
-        original_used: used.map_or_else(String::new, |used| used.path.display().to_string()),
+        original_used: imported_if(Usage::Used),
+        original_maybe_used: imported_if(Usage::CannotTell),
+        twin,
     })
 }
 

@@ -16,14 +16,15 @@ use packmaster_core::shelf::{
 use packmaster_core::storage::task::{CURRENT, RECOVERING, generation_of};
 use packmaster_core::storage::{Disk, DiskFile};
 use packmaster_core::types::{Chain, Seq};
-use packmaster_server::disk::posix::PosixDisk;
-use packmaster_server::enrolment::home::EnrolmentDirectory;
+
+use super::home::EnrolmentDirectory;
+use crate::disk::posix::PosixDisk;
 
 /// `FileEnds` gives up after this many starts and packs without a commit.
 const TRANSACTIONS_AT_END_MAX: usize = 1000;
 
 /// Whether a copy has all commits of its original.
-pub(crate) enum Evidence {
+pub enum Evidence {
     Yes,
     No,
     /// With the reason, and what helps.
@@ -46,10 +47,7 @@ struct FileHistory {
     unchanged: Vec<Chain>,
 }
 
-pub(crate) fn has_all_commits(
-    copy: &EnrolmentDirectory,
-    original: &EnrolmentDirectory,
-) -> Evidence {
+pub fn has_all_commits(copy: &EnrolmentDirectory, original: &EnrolmentDirectory) -> Evidence {
     let compare = || {
         let newest = newest_history(original).context(
             "the original is damaged or unreadable. Its later commits may be intact: see \"Damaged files\" in \
@@ -148,7 +146,7 @@ fn visit_transactions(
 }
 
 /// The newest transactions of a directory, as far as a few short reads show them.
-pub(crate) struct FileEnds {
+pub struct FileEnds {
     files: Vec<DataFile>,
     /// The offset and the chain after each transaction, back to the last one that has changed the data.
     unchanged: Vec<(u64, Chain)>,
