@@ -22,6 +22,9 @@
 //! If the data file cannot be re-created, for example because the disk is full, the handle stays as it is, and
 //! [`FileCheckFindings::nameless`] says why. Until a later check succeeds, the core does not count anything that is
 //! written to the file as durable.
+//!
+//! A node is *displaced* if the path of its directory leads elsewhere, as after a mount. Its disk says so when it is
+//! asked for a name. Nothing is re-created then. The node exits, unless its data file has no name at all.
 
 use std::sync::Arc;
 
@@ -36,6 +39,11 @@ use crate::types::{Epoch, Generation};
 pub const PIECE: u64 = 1 << 20;
 /// Added to a data file's name for the copy.
 pub const AGAIN: &str = ".again";
+/// The verb of the [`DiskError::Io`] with which `DiskFile::is_named` says that the node is displaced, and that the file
+/// still has a name somewhere. The source of the error is a whole message.
+pub const DISPLACED_VERB: &str = "leave directory";
+/// The same for a file that has no name, so that its handle may be the last copy.
+pub const DISPLACED_NAMELESS_VERB: &str = "wait for directory";
 
 /// A small file that does not change while a process runs: name and content.
 pub type ConstantFile = (String, Vec<u8>);
@@ -94,14 +102,51 @@ impl FileCheckFindings {
     }
 }
 
+/// What an error says about a displaced node.
+pub enum Displaced {
+    /// The file has a name, so the process can exit. With the message.
+    WithName(String),
+    /// The file exists only in this process. With the message.
+    Nameless(String),
+}
+
+impl Displaced {
+    /// None if the error has another cause.
+    pub fn from_error(error: &DiskError) -> Option<Displaced> {
+        let DiskError::Io { verb, source, .. } = error else { return None };
+        match *verb {
+            DISPLACED_VERB => Some(Displaced::WithName(source.to_string())),
+            DISPLACED_NAMELESS_VERB => Some(Displaced::Nameless(source.to_string())),
+            _ => None,
+        }
+    }
+}
+
 /// Checks all names and re-creates missing ones. Must be called by the thread that writes data files.
 pub fn restore_missing_files(disk: &dyn Disk, expected: &ExpectedFiles) -> FileCheckFindings {
+    check_files(disk, expected).unwrap_or_else(|error| FileCheckFindings {
+        nameless: Some(error.to_string()),
+        ..FileCheckFindings::default()
+    })
+}
+
+/// Like [`restore_missing_files`], but fails if the node is displaced and can exit.
+pub(super) fn check_files(
+    disk: &dyn Disk,
+    expected: &ExpectedFiles,
+) -> Result<FileCheckFindings, DiskError> {
     let mut findings = FileCheckFindings::default();
     // The tables of the data files belong to the handles and must not change with the names.
     let under = disk.under().unwrap_or(disk);
     match restore_file_from_handle(under, &*expected.file, &expected.name, &expected.aside) {
         Ok(was_gone) => findings.record_outcome(&expected.name, Ok(was_gone)),
-        Err(error) => findings.nameless = Some(error.to_string()),
+        Err(error) => match Displaced::from_error(&error) {
+            Some(Displaced::WithName(_)) => return Err(error),
+            Some(Displaced::Nameless(why)) => {
+                return Ok(FileCheckFindings { nameless: Some(why), ..findings });
+            }
+            None => findings.nameless = Some(error.to_string()),
+        },
     }
     // A link to a missing file would look like a lost file.
     if findings.nameless.is_none() {
@@ -130,7 +175,7 @@ pub fn restore_missing_files(disk: &dyn Disk, expected: &ExpectedFiles) -> FileC
     for (name, content) in expected.kept.iter() {
         findings.create_if_missing(disk, name, || whole::write(disk, name, content));
     }
-    findings
+    Ok(findings)
 }
 
 /// Removes unfinished copies that an earlier process has left. If the data file itself is missing, its copy is moved

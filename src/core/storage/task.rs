@@ -369,7 +369,7 @@ fn perform_non_append_task(disk: &dyn Disk, task: DiskTask) -> Result<DiskTaskRe
             return block_repair::repair_blocks(disk, &work).map(DiskTaskResult::Mended);
         }
         DiskTask::LookAtNames(expected) => {
-            return Ok(DiskTaskResult::Looked(file_check::restore_missing_files(disk, &expected)));
+            return file_check::check_files(disk, &expected).map(DiskTaskResult::Looked);
         }
         DiskTask::Flip { target } => {
             reserve::pass_held_blocks_to(disk, &target);

@@ -83,8 +83,8 @@ impl Advice {
             }
             VerifyFile { at, why } => at.run(at.verify_file_command(), format!("is suspect: {why}")),
             KeepRunning { at, why } => at.list_directory(format!(
-                "has its data file only in the running process: do not stop it; free enough disk space for a copy of \
-                 that file, and the node recreates it: {why}"
+                "has its data file only in the running process: do not stop it. The node recreates that file as soon \
+                 as it has its directory, and enough disk space for a copy: {why}"
             )),
             LookAtDirectory { at, why } => at.list_directory(why),
             LookAtDisk { at, why } => at.check_space(format!(

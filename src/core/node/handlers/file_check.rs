@@ -7,6 +7,9 @@
 //! recreated it. The other nodes continue without this node, which reports the reason, and hands over if it is master.
 //! It does not stop by itself, since its open file may be the last copy.
 //!
+//! The same holds if the data file has no name while another directory is at the path of this node's. If the file does
+//! have a name then, the check fails, and the node exits.
+//!
 //! If another program truncates the data file, the lost part counts as damaged, and is repaired like other damage.
 
 use packmaster_proto::control::{FilesReport, LostEnd};
@@ -16,7 +19,7 @@ use crate::delays::{FILE_CHECK_EVERY_MS, LOG_MISSING_FILE_EVERY_MS, RetryTimer};
 use crate::node::state::{Action, Context, DiskTaskPurpose, Event, local_file};
 use crate::shelf::blocks_covering;
 use crate::storage::DiskError;
-use crate::storage::file_check::{ExpectedFiles, FileCheckFindings};
+use crate::storage::file_check::{Displaced, ExpectedFiles, FileCheckFindings};
 use crate::storage::reserve;
 use crate::storage::task::{AMNESIAC, CONFIRMED, CURRENT, DiskTask, REJOINING};
 use crate::types::Now;
@@ -99,7 +102,13 @@ impl FilePresenceChecker {
         match result {
             Ok(false) => {}
             Ok(true) => self.on_file_recreated("raft-a.log and raft-b.log", cx),
-            Err(error) => cx.exit(&format!("the Raft log can't be written: {error}"), true),
+            Err(error) => match Displaced::from_error(&error) {
+                // The check of the data file decides whether this node exits.
+                Some(Displaced::WithName(_)) => {}
+                // That check may be queued behind a task that waits for the directory.
+                Some(Displaced::Nameless(why)) => update_data_file_unlinked(Some(why), cx),
+                None => cx.exit(&format!("the Raft log can't be written: {error}"), true),
+            },
         }
     }
 

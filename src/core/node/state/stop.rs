@@ -8,6 +8,7 @@ use crate::failover::speed::Steps;
 use crate::node::state::{Context, peers, speed};
 use crate::policy::quorums::reports_needed;
 use crate::storage::DiskError;
+use crate::storage::file_check::Displaced;
 use crate::types::Now;
 
 /// Why this process is about to exit.
@@ -82,6 +83,9 @@ pub fn on_append_failed(error: &DiskError, cx: &mut Context) {
 /// Exits after a disk task has failed. The task is never repeated: after a failed sync it is unknown what the disk
 /// holds. The next start reads and verifies the files.
 pub fn on_disk_failed(error: &DiskError, cx: &mut Context) {
+    if let Some(Displaced::WithName(why)) = Displaced::from_error(error) {
+        return cx.exit(&why, true);
+    }
     if error.is_no_space() {
         let when = rfc3339(cx.now.wall_us).unwrap_or_default();
         cx.shutdown.disk_failure_text = Some(format!("{error}; it stopped at {when}"));
