@@ -7,6 +7,7 @@
 #![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
 
 pub mod archive;
+mod bound_fs;
 pub mod config;
 pub mod disk;
 pub mod enrolment;

@@ -20,7 +20,12 @@ pub fn own_program() -> &'static Path {
 
 /// The path of a file that this process has open.
 pub fn path_of_open_file(file: BorrowedFd<'_>) -> Option<PathBuf> {
-    fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd())).ok()
+    fs::read_link(link_to_open_file(file)).ok()
+}
+
+/// Leads to a file or directory that this process has open, even if no other path does.
+pub(crate) fn link_to_open_file(file: BorrowedFd<'_>) -> PathBuf {
+    format!("/proc/self/fd/{}", file.as_raw_fd()).into()
 }
 
 pub(crate) fn own_open_file_count() -> Option<usize> {

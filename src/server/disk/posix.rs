@@ -10,6 +10,8 @@
 //! share one: `open` looks up device and inode among the open files. If the last handle of the same file is just being
 //! closed, `open` waits until its lock is released.
 //!
+//! **Binding.** A private disk that has locked its directory stays with that directory, not with its path (`bound`).
+//!
 //! **Blocks.** A node's files have blocks beyond their ends, but only as many as it asks for (`blocks`).
 //!
 //! **Copies.** Tools write backups and replicas wherever people tell them to, also to shares (`for_copies`).
@@ -34,15 +36,15 @@ use packmaster_core::datadir::orphans;
 use packmaster_core::storage::{Disk, DiskError, DiskFile, SYNC_DIRECTORY_VERB};
 
 use self::file::{PosixFile, SharedOpenFile};
+use super::bound::BoundDirectory;
 use super::write_behind::BackgroundWrittenFile;
-use super::{private, release};
+use super::{LOCK_FILE_NAME, private, release};
+use crate::bound_fs::{self, Binding, BoundPath};
 use crate::root;
 
 /// A callback that receives the name of each file that this process syncs, and how long the sync took.
 pub(crate) static SYNC_OBSERVER: OnceLock<fn(&str, Duration)> = OnceLock::new();
 
-/// The file whose lock shows that a process uses this directory.
-const LOCK_FILE_NAME: &str = "lock";
 /// A removed file of at least this length is closed on another thread.
 const BACKGROUND_CLOSE_BYTES_MIN: u64 = 16 << 20;
 
@@ -68,7 +70,8 @@ enum CreationPermissions {
 #[derive(Default)]
 struct SharedDiskState {
     root: PathBuf,
-    swap_guard: super::owner::DirectorySwapGuard,
+    /// Set when a private disk locks its directory.
+    bound: OnceLock<Arc<BoundDirectory>>,
     free_space: super::free_space::FreeSpaceMeter,
     open_files: Mutex<OpenFilesAndDirtyDirs>,
     file_closed_signal: Condvar,
@@ -93,11 +96,13 @@ type LockedFiles<'a> = MutexGuard<'a, OpenFilesAndDirtyDirs>;
 #[must_use = "the directory is free again when this is dropped"]
 pub struct DirLock {
     file: File,
+    bound: Weak<BoundDirectory>,
 }
 
 impl Drop for DirLock {
     fn drop(&mut self) {
         unlock(&self.file);
+        self.bound.upgrade().inspect(|bound| bound.unlock());
     }
 }
 
@@ -129,9 +134,10 @@ impl PosixDisk {
         options
     }
 
-    fn make_dirs(&self, path: &Path) -> io::Result<()> {
+    /// Creates `path` with the directories between it and `root`.
+    fn make_dirs(&self, root: &Path, path: &Path) -> io::Result<()> {
         if self.permissions == CreationPermissions::Copies {
-            let below: Vec<&Path> = path.ancestors().take_while(|dir| *dir != self.root).collect();
+            let below: Vec<&Path> = path.ancestors().take_while(|dir| *dir != root).collect();
             return below.into_iter().rev().try_for_each(private::create_dir);
         }
         let mode = if self.permissions == CreationPermissions::Umask { 0o777 } else { 0o700 };
@@ -149,13 +155,25 @@ impl PosixDisk {
         PosixDisk { writes_in_background: true, ..self }
     }
 
-    /// Locks the directory for this process. If another process uses it, this is an error.
+    /// Locks the directory for this process. If another process uses it, this is an error. A private disk is bound to
+    /// that directory from now on.
     pub fn lock(&self) -> Result<DirLock, DiskError> {
         let path = self.checked_path("lock", LOCK_FILE_NAME)?;
-        let file = self.create_file_options().open(&path).map_err(to_disk_error("lock", &path))?;
-        root::give_to_owner(&path);
+        let failed = |error| to_disk_error("lock", &path)(error);
+        let bound = match self.shared.bound.get() {
+            None if self.permissions == CreationPermissions::Private => {
+                Some(BoundDirectory::open(&self.root).map_err(failed)?)
+            }
+            bound => bound.cloned(),
+        };
+        let root = bound.as_ref().map_or_else(|| self.shared.root(), |bound| bound.path());
+        let place = root.map_err(failed)?.join(LOCK_FILE_NAME);
+        let file = self.create_file_options().open(&place).map_err(failed)?;
+        root::give_to_owner(&place);
         flock(&file, &path, "another packmaster node runs in this directory")?;
-        Ok(DirLock { file })
+        let bound = bound.map(|bound| self.shared.bound.get_or_init(|| bound));
+        bound.into_iter().for_each(bound_fs::register);
+        Ok(DirLock { file, bound: bound.map(Arc::downgrade).unwrap_or_default() })
     }
 
     /// Like `lock`, but writes nothing, so it works on a read-only disk. None if nobody has ever locked the directory.
@@ -174,9 +192,10 @@ impl PosixDisk {
                 TryLockError::Error(error) => error,
             })
             .map_err(to_disk_error("lock", &path))?;
-        Ok(Some(DirLock { file }))
+        Ok(Some(DirLock { file, bound: Weak::new() }))
     }
 
+    /// The path of a name, for messages. System calls need `SharedDiskState::locate`.
     fn checked_path(&self, verb: &'static str, name: &str) -> Result<PathBuf, DiskError> {
         let plain = Path::new(name).components().all(|part| matches!(part, Component::Normal(_)));
         if name.is_empty() || !plain {
@@ -187,39 +206,56 @@ impl PosixDisk {
         Ok(self.root.join(name))
     }
 
-    /// The path of a name that will be changed. Fails if read-only, and creates the directories in `name`. After the
-    /// change, `mark_parent_dirs_dirty` must be called.
-    fn prepare_path_for_write(&self, verb: &'static str, name: &str) -> Result<PathBuf, DiskError> {
+    /// The root, through which to change `names`. Fails if read-only, and creates the directories in the names. After
+    /// the change, `mark_parent_dirs_dirty` must be called.
+    fn prepare_for_write(
+        &self,
+        verb: &'static str,
+        names: &[&str],
+    ) -> Result<BoundPath, DiskError> {
+        let failed = |error| to_disk_error(verb, &self.root.join(names[0]))(error);
         if self.read_only {
             let why = io::Error::new(io::ErrorKind::ReadOnlyFilesystem, "opened for reading only");
-            return Err(to_disk_error(verb, &self.root.join(name))(why));
+            return Err(failed(why));
         }
-        let path = self.checked_path(verb, name)?;
-        self.ensure_root_directory().map_err(to_disk_error(verb, &path))?;
-        if let Some(parent) = path.parent().filter(|parent| *parent != self.root) {
-            self.make_dirs(parent).map_err(to_disk_error(verb, &path))?;
-            root::give_to_owner(parent);
+        names.iter().try_for_each(|name| self.checked_path(verb, name).map(drop))?;
+        let root = self.ensure_root_directory().map_err(failed)?;
+        for name in names {
+            let path = root.join(name);
+            if let Some(parent) = path.parent().filter(|parent| **parent != *root) {
+                self.make_dirs(&root, parent).map_err(failed)?;
+                root::give_to_owner(parent);
+            }
         }
-        Ok(path)
+        Ok(root)
+    }
+
+    /// Like `prepare_for_write`, for a new name. No other change waits for a removed directory, which has no files.
+    fn prepare_for_creation(&self, verb: &'static str, name: &str) -> Result<BoundPath, DiskError> {
+        self.shared.bound.get().inspect(|bound| bound.wait_until_files_can_be_created());
+        self.prepare_for_write(verb, &[name])
     }
 
     /// Creates the directory again if it was removed while this process runs, since open files must get names again.
-    fn ensure_root_directory(&self) -> io::Result<()> {
-        if let Some(directory) = self.root.metadata().ok().filter(|root| root.is_dir()) {
-            if self.permissions == CreationPermissions::Private {
-                self.shared.swap_guard.check(&self.root, &directory)?;
-            }
-            return Ok(());
+    fn ensure_root_directory(&self) -> io::Result<BoundPath> {
+        if let Some(bound) = self.shared.bound.get() {
+            // A displaced node changes its own directory, until the check of its files reports this error.
+            let _ = bound.recreate_if_gone();
+            return bound.path();
+        }
+        let root = bound_fs::path_for_change(&self.root)?;
+        if root.is_dir() {
+            return Ok(root);
         }
         if self.permissions == CreationPermissions::Copies {
             let why = format!("{} is not a directory: mount or create it", self.root.display());
             return Err(io::Error::other(why));
         }
-        self.make_dirs(&self.root)?;
-        match self.root.parent().filter(|parent| !parent.as_os_str().is_empty()) {
-            Some(parent) => self.sync_one_dir(parent).map_err(|(_, error)| error),
-            None => Ok(()),
+        self.make_dirs(&root, &root)?;
+        if let Some(parent) = self.root.parent().filter(|parent| !parent.as_os_str().is_empty()) {
+            self.sync_one_dir(bound_fs::path_for_use(parent)).map_err(|(_, error)| error)?;
         }
+        Ok(root)
     }
 
     /// Records for `sync_dir` that `path` has changed. Call this after the change, successful or not. Otherwise another
@@ -283,24 +319,25 @@ impl PosixDisk {
     }
 
     /// Syncs a directory. The flag in an error is true if changes may be lost, and false if only the open has failed.
-    fn sync_one_dir(&self, dir: &Path) -> Result<(), (bool, io::Error)> {
-        let dir = File::open(dir).map_err(|error| (false, error))?;
+    fn sync_one_dir(&self, dir: io::Result<BoundPath>) -> Result<(), (bool, io::Error)> {
+        let dir = dir.and_then(File::open).map_err(|error| (false, error))?;
         match dir.sync_all() {
             Err(error) if self.may_ignore_error(&error) => Ok(()),
             synced => synced.map_err(|error| (true, error)),
         }
     }
 
+    /// `dir` is relative to the root.
     fn collect_file_names(&self, dir: &Path, names: &mut Vec<String>) -> Result<(), DiskError> {
-        let unreadable = |error| to_disk_error("list", dir)(error);
-        for entry in fs::read_dir(dir).map_err(unreadable)? {
+        let shown = PathBuf::from_iter(self.root.join(dir).components());
+        let unreadable = |error| to_disk_error("list", &shown)(error);
+        let place = self.shared.locate(dir).map_err(unreadable)?;
+        for entry in fs::read_dir(&place).map_err(unreadable)? {
             let entry = entry.map_err(unreadable)?;
-            let path = entry.path();
+            let path = dir.join(entry.file_name());
             let kind = entry.file_type().map_err(unreadable)?;
             // This program creates only names in UTF-8.
-            let Some(name) = path.strip_prefix(&self.root).unwrap_or(&path).to_str() else {
-                continue;
-            };
+            let Some(name) = path.to_str() else { continue };
             if kind.is_dir() {
                 // Other directories are not ours, such as lost+found and .snapshot.
                 if format!("{name}/").starts_with(orphans::ORPHANS_DIRECTORY) {
@@ -317,15 +354,17 @@ impl PosixDisk {
 impl Disk for PosixDisk {
     fn open(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError> {
         let path = self.checked_path("open", name)?;
-        let file = OpenOptions::new().read(true).write(!self.read_only).open(&path);
+        let open = |place| OpenOptions::new().read(true).write(!self.read_only).open(place);
+        let file = self.shared.locate(name).and_then(open);
         self.register_open_file(name, file.map_err(to_disk_error("open", &path))?, false)
     }
 
     fn create(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError> {
-        let path = self.prepare_path_for_write("create", name)?;
+        let place = self.prepare_for_creation("create", name)?.join(name);
+        let path = self.root.join(name);
         // An existing file is emptied only after it was locked.
-        let file = self.create_file_options().read(true).open(&path);
-        root::give_to_owner(&path);
+        let file = self.create_file_options().read(true).open(&place);
+        root::give_to_owner(&place);
         self.mark_parent_dirs_dirty(&path);
         let file =
             self.register_open_file(name, file.map_err(to_disk_error("create", &path))?, true)?;
@@ -338,27 +377,31 @@ impl Disk for PosixDisk {
 
     fn exists(&self, name: &str) -> Result<bool, DiskError> {
         let path = self.checked_path("look for", name)?;
-        path.try_exists().map_err(to_disk_error("look for", &path))
+        match self.shared.locate(name).and_then(fs::metadata) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+            found => found.map(|_| true).map_err(to_disk_error("look for", &path)),
+        }
     }
 
     fn rename(&self, from: &str, to: &str) -> Result<(), DiskError> {
-        let source = self.prepare_path_for_write("rename", from)?;
-        let target = self.prepare_path_for_write("rename", to)?;
+        let root = self.prepare_for_write("rename", &[from, to])?;
+        let (source, target) = (root.join(from), root.join(to));
         if self.permissions == CreationPermissions::Copies {
             private::copy_mode_and_owner(&source, &target);
         }
         let renamed = fs::rename(&source, &target);
-        self.mark_parent_dirs_dirty(&source);
-        self.mark_parent_dirs_dirty(&target);
-        renamed.map_err(to_disk_error("rename", &source))
+        self.mark_parent_dirs_dirty(&self.root.join(from));
+        self.mark_parent_dirs_dirty(&self.root.join(to));
+        renamed.map_err(to_disk_error("rename", &self.root.join(from)))
     }
 
     fn remove(&self, name: &str) -> Result<(), DiskError> {
-        let path = self.prepare_path_for_write("remove", name)?;
+        let place = self.prepare_for_write("remove", &[name])?.join(name);
+        let path = self.root.join(name);
         let is_large =
-            fs::symlink_metadata(&path).is_ok_and(|meta| meta.len() >= BACKGROUND_CLOSE_BYTES_MIN);
-        let held = is_large.then(|| File::open(&path).ok()).flatten();
-        let removed = fs::remove_file(&path);
+            fs::symlink_metadata(&place).is_ok_and(|meta| meta.len() >= BACKGROUND_CLOSE_BYTES_MIN);
+        let held = is_large.then(|| File::open(&place).ok()).flatten();
+        let removed = fs::remove_file(&place);
         if let Some(file) = held {
             self.shared.close_file(Arc::new(file));
         }
@@ -368,7 +411,7 @@ impl Disk for PosixDisk {
 
     fn list(&self) -> Result<Vec<String>, DiskError> {
         let mut names = Vec::new();
-        self.collect_file_names(&self.root, &mut names)?;
+        self.collect_file_names(Path::new(""), &mut names)?;
         names.sort();
         Ok(names)
     }
@@ -384,7 +427,8 @@ impl Disk for PosixDisk {
         let changed = std::mem::take(&mut self.shared.lock_open_files().dirty_dirs);
         for dir in changed.iter().chain([&self.root]) {
             self.shared.run_test_hook(TestHookPoint::Syncing, dir);
-            if let Err((is_lost, error)) = self.sync_one_dir(dir) {
+            let below = dir.strip_prefix(&self.root).expect("only such directories are recorded");
+            if let Err((is_lost, error)) = self.sync_one_dir(self.shared.locate(below)) {
                 // The directory was removed, with all the changes in it.
                 if error.kind() == io::ErrorKind::NotFound && *dir != self.root {
                     continue;
@@ -401,8 +445,9 @@ impl Disk for PosixDisk {
     }
 
     fn set_link(&self, name: &str, target: &str) -> Result<(), DiskError> {
-        let path = self.prepare_path_for_write("link", name)?;
-        let fresh = self.prepare_path_for_write("link", &format!("{name}.new"))?;
+        let root = self.prepare_for_creation("link", name)?;
+        let (place, fresh) = (root.join(name), root.join(format!("{name}.new")));
+        let path = self.root.join(name);
         if let Err(error) = fs::remove_file(&fresh)
             && error.kind() != io::ErrorKind::NotFound
         {
@@ -412,32 +457,35 @@ impl Disk for PosixDisk {
             // A full XFS has no inode for a new link. A second name for the same one also changes the directory.
             Err(error)
                 if error.kind() == io::ErrorKind::StorageFull
-                    && fs::read_link(&path).is_ok_and(|present| present == Path::new(target)) =>
+                    && fs::read_link(&place).is_ok_and(|present| present == Path::new(target)) =>
             {
-                fs::hard_link(&path, &fresh).and_then(|()| fs::remove_file(&fresh))
+                fs::hard_link(&place, &fresh).and_then(|()| fs::remove_file(&fresh))
             }
-            made => made.and_then(|()| fs::rename(&fresh, &path)),
+            made => made.and_then(|()| fs::rename(&fresh, &place)),
         };
         self.mark_parent_dirs_dirty(&path);
         linked.map_err(to_disk_error("link", &path))
     }
 
     fn read_link(&self, name: &str) -> Result<Option<String>, DiskError> {
-        match fs::read_link(self.checked_path("read link", name)?) {
+        let path = self.checked_path("read link", name)?;
+        match self.shared.locate(name).and_then(fs::read_link) {
             Ok(target) => Ok(Some(target.to_string_lossy().into_owned())),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             // A file that is not a link.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => Ok(None),
-            Err(error) => Err(to_disk_error("read link", &self.root.join(name))(error)),
+            Err(error) => Err(to_disk_error("read link", &path)(error)),
         }
     }
 
     fn free_bytes(&self) -> Result<u64, DiskError> {
-        self.shared.free_space.free_bytes(&self.root).map_err(to_disk_error("measure", &self.root))
+        let free_bytes =
+            self.shared.root().and_then(|root| self.shared.free_space.free_bytes(&root));
+        free_bytes.map_err(to_disk_error("measure", &self.root))
     }
 
     fn has_other_link(&self, name: &str) -> bool {
-        fs::symlink_metadata(self.root.join(name)).is_ok_and(|meta| meta.nlink() > 1)
+        self.shared.locate(name).and_then(fs::symlink_metadata).is_ok_and(|meta| meta.nlink() > 1)
     }
 
     fn refill_spare_files(&self) {
@@ -463,6 +511,15 @@ enum TestHookPoint {
 }
 
 impl SharedDiskState {
+    /// The directory, for system calls.
+    fn root(&self) -> io::Result<BoundPath> {
+        self.bound.get().map_or_else(|| bound_fs::path_for_use(&self.root), |bound| bound.path())
+    }
+
+    fn locate(&self, name: impl AsRef<Path>) -> io::Result<BoundPath> {
+        Ok(self.root()?.join(name))
+    }
+
     fn lock_open_files(&self) -> LockedFiles<'_> {
         self.open_files.lock().expect("a thread panicked while it held the table of open files")
     }
@@ -481,7 +538,7 @@ impl SharedDiskState {
         let meta = file.metadata();
         if meta.is_ok_and(|meta| meta.nlink() == 0 && meta.len() >= BACKGROUND_CLOSE_BYTES_MIN) {
             self.run_test_hook(TestHookPoint::ClosingBehind, Path::new(""));
-            release::close_in_background(file, self.root.clone());
+            release::close_in_background(file, self.root().ok());
         }
     }
 

@@ -7,12 +7,13 @@
 
 use std::fs::File;
 use std::num::NonZeroU64;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread::{Builder, sleep};
 use std::time::{Duration, Instant};
 
 use rustix::fs::{Advice, fadvise};
+
+use crate::bound_fs::BoundPath;
 
 const EVICTION_CHUNK_BYTES: u64 = 4 << 20;
 /// After each piece, the thread sleeps this many times as long as the piece took.
@@ -26,13 +27,13 @@ pub(crate) fn drop_in_background(large: Box<dyn Send>) {
 }
 
 /// Closes a file that was removed from `dir`.
-pub(super) fn close_in_background(file: Arc<File>, dir: PathBuf) {
+pub(super) fn close_in_background(file: Arc<File>, dir: Option<BoundPath>) {
     spawn_release_thread(move || {
         let len = file.metadata().map_or(0, |meta| meta.len());
         evict_from_page_cache(&file);
         drop(file);
         // If this fails, the space shows later.
-        let _ = super::free_space::count_removed_file(&dir, len);
+        let _ = dir.map(|dir| super::free_space::count_removed_file(&dir, len));
     });
 }
 

@@ -22,6 +22,7 @@ use super::ledger::{EnrolmentLedger, Invitation, InvitationRow, sha256_hex, unix
 use super::renewal::CERT_REFRESH_INTERVAL;
 use super::token::{self, SECRET_BYTES, certified_role, role_name};
 use super::{EnrolmentError, Result, refuse};
+use crate::bound_fs;
 use crate::disk::private::sync_dir;
 use crate::security::issuing::{CertificateFields, TrustBundle, check_name, ensure_key_pair};
 use crate::security::{Authority, Role, SecurityError};
@@ -77,7 +78,7 @@ fn create_new_ca(home: &EnrolmentDirectory, cluster: &str, earlier_s: u64) -> Re
 fn move_old_ca_aside(home: &EnrolmentDirectory) -> Result<()> {
     let directory = home.authority();
     let aside = with_suffix(&directory, &format!(".replaced-{}", wall_us()));
-    match std::fs::rename(&directory, aside) {
+    match bound_fs::rename(&directory, &aside) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(file_error(&directory, error)),
         _ => Ok(()),
     }
@@ -156,7 +157,7 @@ impl Issuer {
         let stored = if self.has_key() { Ok(()) } else { self.install_ca_key(key) };
         // No key may stay where the status does not show it.
         let incoming = self.incoming_ca_dir();
-        match std::fs::remove_dir_all(&incoming) {
+        match bound_fs::remove_dir_all(&incoming) {
             Err(error) if error.kind() != ErrorKind::NotFound => {
                 stored.and(Err(file_error(&incoming, error)))
             }
@@ -169,8 +170,8 @@ impl Issuer {
         let trusted = TrustBundle::read(&self.directory.tls())?;
         Authority::create_from_key(&self.incoming_ca_dir(), trusted, key)?;
         move_old_ca_aside(&self.directory)?;
-        let renamed = std::fs::rename(self.incoming_ca_dir(), &directory)
-            .and_then(|()| sync_dir(self.directory.path()));
+        let renamed = bound_fs::rename(&self.incoming_ca_dir(), &directory)
+            .and_then(|()| sync_dir(&bound_fs::path_for_use(self.directory.path())?));
         renamed.map_err(|source| file_error(&directory, source))
     }
 
@@ -189,7 +190,7 @@ impl Issuer {
         match std::fs::read_to_string(&file) {
             Ok(key) => self.store_received_ca_key(&key),
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                std::fs::remove_dir_all(&incoming).map_err(|source| file_error(&incoming, source))
+                bound_fs::remove_dir_all(&incoming).map_err(|source| file_error(&incoming, source))
             }
             Err(error) => Err(file_error(&file, error)),
         }

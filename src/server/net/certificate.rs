@@ -114,6 +114,10 @@ impl CertificateWatch {
     }
 
     fn reload_if_changed(&mut self, is_forced: bool) -> CertificateChange {
+        // The files in another directory that has appeared at the path are not those of this node.
+        if crate::bound_fs::check(&self.keys.files().cert).is_err() {
+            return CertificateChange::Nothing;
+        }
         let now = CertFilesStamp::of(self.keys.files());
         let is_settled = now == self.stamp_at_last_poll;
         self.stamp_at_last_poll = now.clone();

@@ -5,13 +5,14 @@
 
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{FileTypeExt, PermissionsExt, chown};
-use std::os::unix::net::{UnixListener, UnixStream};
+use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 
 use nix::unistd::{Group, User};
 use rustix::fs::Mode;
 use rustix::process::umask;
 
+use crate::bound_fs::{self, BoundPath};
 use crate::config::UnixSocketPermissions;
 
 /// Why a Unix socket cannot be opened. Each message includes the remedy.
@@ -40,7 +41,7 @@ pub struct SocketFile(pub(crate) PathBuf);
 impl Drop for SocketFile {
     fn drop(&mut self) {
         // Another process may already use the name. If the file stays, the next process removes it.
-        let _ = remove_stale_socket_file(&self.0);
+        let _ = locate(&self.0).and_then(|place| remove_stale_socket_file(&place));
     }
 }
 
@@ -51,10 +52,11 @@ pub fn listen(
 ) -> Result<(UnixListener, SocketFile), UnixError> {
     let owner = permissions.owner.as_deref().map(resolve_uid).transpose()?;
     let group = permissions.group.as_deref().map(resolve_gid).transpose()?;
-    remove_stale_socket_file(path)?;
+    let place = locate(path)?;
+    remove_stale_socket_file(&place)?;
     // No process may connect before owner and permissions are set.
     let usual = umask(Mode::from_raw_mode(0o777));
-    let bound = UnixListener::bind(path);
+    let bound = UnixListener::bind(&place);
     umask(usual);
     let listener = bound.map_err(|source| match source.kind() {
         ErrorKind::AddrInUse => UnixError::InUse,
@@ -65,12 +67,19 @@ pub fn listen(
     if owner.is_some() || group.is_some() {
         let verb = "give it to listen.unix.owner and group";
         let remedy = "root, or remove these settings. Under systemd, see \"Unix sockets\" in guides/debian.md";
-        chown(path, owner, group).map_err(|source| to_unix_error(verb, remedy, source))?;
+        chown(&place, owner, group).map_err(|source| to_unix_error(verb, remedy, source))?;
     }
     let mode = 0o777 & !permissions.umask.unwrap_or(usual.as_raw_mode());
-    std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode))
+    std::fs::set_permissions(&place, std::fs::Permissions::from_mode(mode))
         .map_err(|source| to_unix_error("set its permissions", "root", source))?;
     Ok((listener, file))
+}
+
+/// Fails for a path that is too long for clients, even if the node has a shorter one.
+fn locate(path: &Path) -> Result<BoundPath, UnixError> {
+    SocketAddr::from_pathname(path)
+        .and_then(|_| bound_fs::path_for_change(path))
+        .map_err(|source| UnixError::Io { verb: "create it", source })
 }
 
 fn to_unix_error(verb: &'static str, run_as_advice: &'static str, source: io::Error) -> UnixError {

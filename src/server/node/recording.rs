@@ -23,12 +23,14 @@ use packmaster_proto::admin::{AdminReply, AdminRequest, Record};
 use packmaster_proto::control::Process;
 use slog::{Drain, Level, Logger, crit, info, o, warn};
 
+use crate::bound_fs;
 use crate::config::Config;
 use crate::config::redact::redacted;
 use crate::node::peers::agreed::timing_with_defaults;
 use crate::runtime::STOP_WITHIN;
 use crate::runtime::run_loop::Machine;
 
+const DIRECTORY_NAME: &str = "recordings";
 /// Least time between recordings for logged errors. The first error of a series explains it, so its recording stays.
 const ERROR_RECORDING_INTERVAL_US: u64 = 3_600_000_000;
 /// No recording is saved with less free space than this, so that recordings never fill the disk.
@@ -221,13 +223,14 @@ impl Machine for RecordedCore {
 }
 
 fn write_recording_file(data: &Path, name: &str, parts: &[Bytes]) -> io::Result<PathBuf> {
-    let space = rustix::fs::statvfs(data)?;
+    let directory = bound_fs::path_for_change(data)?;
+    let space = rustix::fs::statvfs(&*directory)?;
     if crate::disk::free_space::available_bytes(&space) < FREE_DISK_BYTES_MIN {
         return Err(io::Error::other(
             "less than 2 GiB of disk space is free; `packmaster ctl record` fetches the recording from a running node",
         ));
     }
-    let dir = data.join("recordings");
+    let dir = directory.join(DIRECTORY_NAME);
     DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
     // The temporary name is fixed, so that processes that exit while writing leave only one such file.
     let _ = std::fs::remove_file(dir.join(format!("{name}.new")));
@@ -235,7 +238,7 @@ fn write_recording_file(data: &Path, name: &str, parts: &[Bytes]) -> io::Result<
         tempfile::Builder::new().prefix(name).rand_bytes(0).suffix(".new").tempfile_in(&dir)?;
     file.write_all(&recorder::assemble_file(parts))?;
     file.persist(dir.join(name))?;
-    Ok(dir.join(name))
+    Ok(data.join(DIRECTORY_NAME).join(name))
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@
 
 use std::io;
 use std::ops::ControlFlow;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,6 +33,7 @@ use super::peers::host_socket::HostListener;
 use super::peers::links::{Links, SharedLinkContext};
 use super::peers::listener::{LatestConnections, PeerPortContext};
 use super::peers::{host_socket, listener};
+use crate::bound_fs;
 use crate::config::Config;
 use crate::config::memory::limit_for_core;
 use crate::disk::release::drop_in_background;
@@ -118,6 +120,8 @@ pub fn serve<M: Machine>(
     let CoreInputChannel { to_core, mut reactor } = inlet;
     let clock = parts.clock;
     let log = parts.log.clone();
+    let directory = parts.config.data.clone();
+    bound_fs::keep_until_exit(&directory);
     let mut observer = std::mem::take(&mut parts.observer);
     let busy_poll_us = parts.config.timing.busy_poll_us.unwrap_or(BUSY_POLL_US);
     reactor.set_busy_poll(Duration::from_micros(busy_poll_us));
@@ -133,6 +137,7 @@ pub fn serve<M: Machine>(
     let exit =
         run_loop::run(machine, clock, &mut reactor, &mut observer, watchdog, &log, &mut outlets);
     let exit = exit.expect("the outlets hold a sender, so the loop ends only by an exit");
+    let exit = fail_if_displaced(exit, &directory);
     if exit.failed {
         error!(log, "node has failed and stops"; "why" => &exit.reason)
     } else {
@@ -153,6 +158,16 @@ pub fn serve<M: Machine>(
         warn!(log, "some connections could not be closed in time and are dropped");
     }
     Ok(NodeExitOutcome { is_durable, ..exit })
+}
+
+/// A node whose directory is not at its path has not stopped cleanly. Nor may it start again, in another directory.
+fn fail_if_displaced(exit: NodeExitOutcome, directory: &Path) -> NodeExitOutcome {
+    if exit.failed {
+        return exit;
+    }
+    let Err(why) = bound_fs::check(directory) else { return exit };
+    let reason = format!("{}, but {why}", exit.reason);
+    NodeExitOutcome { reason, failed: true, again: false, ..exit }
 }
 
 /// The runtime with the threads for the sockets.

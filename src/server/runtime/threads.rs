@@ -19,6 +19,7 @@ use packmaster_core::pack::{
     Job, JobError, JobOutcome, JobRateLimiter, JobRateLimits, JobStepResult,
 };
 use packmaster_core::storage::checked::CheckedDisk;
+use packmaster_core::storage::file_check::Displaced;
 use packmaster_core::storage::task::{DiskTask, DiskTaskExecutor};
 use packmaster_core::storage::{Disk, DiskError};
 use packmaster_proto::control::RaftRecord;
@@ -29,6 +30,7 @@ use super::reactor::InputSender;
 use super::readers::DiskSyncActivity;
 use super::second_thread::{SecondThread, run_both};
 use super::share::{Priority, ThreadCpuSample};
+use crate::disk::bound;
 
 /// The Raft log as its thread uses it.
 pub trait RaftStore: Send {
@@ -92,6 +94,7 @@ pub fn start_disk_worker(
 ) -> io::Result<Worker<Vec<(u64, DiskTask)>>> {
     let mut performer = DiskTaskExecutor::waiting_for_space();
     let work = move |tasks: Receiver<Vec<(u64, DiskTask)>>| {
+        wait_for_removed_directory(&to_core);
         let mut several = false;
         while let Ok(mut batch) = tasks.recv() {
             batch.extend(tasks.try_iter().flatten());
@@ -113,6 +116,12 @@ pub fn start_disk_worker(
     Worker::start("disk", work)
 }
 
+/// Lets this thread wait while it has no directory to create a file in. The core learns why, as from a check of files.
+fn wait_for_removed_directory(to_core: &InputSender) {
+    let to_core = to_core.clone();
+    bound::let_this_thread_wait(move |why| to_core.put(Input::RaftLooked { result: Err(why) }));
+}
+
 pub enum RaftWork {
     /// Append a record with this number.
     Append(u64, RaftRecord),
@@ -121,27 +130,37 @@ pub enum RaftWork {
 }
 
 /// Appends records to the log durably. After a failure the log refuses further records.
+///
+/// While the node is displaced, records wait, since the next process would not find them. So the node casts no vote.
 pub fn start_raft_log(
     mut log: Box<dyn RaftStore>,
     to_core: InputSender,
 ) -> io::Result<Worker<RaftWork>> {
     let work = move |queued: Receiver<RaftWork>| {
+        wait_for_removed_directory(&to_core);
         let mut has_succeeded = true;
+        let mut is_displaced = false;
+        let mut waiting = Vec::new();
         while let Ok(work) = queued.recv() {
             match work {
-                RaftWork::Append(number, record) => {
-                    let result = log.append(&record);
-                    has_succeeded &= result.is_ok();
-                    to_core.put(Input::RaftDone { number, result });
-                }
+                RaftWork::Append(number, record) => waiting.push((number, record)),
                 RaftWork::CheckFiles => {
                     let result = log.keep_names();
-                    has_succeeded &= result.is_ok();
+                    is_displaced = result.as_ref().err().and_then(Displaced::from_error).is_some();
+                    has_succeeded &= result.is_ok() || is_displaced;
                     to_core.put(Input::RaftLooked { result });
                 }
             }
+            if is_displaced {
+                continue;
+            }
+            for (number, record) in waiting.drain(..) {
+                let result = log.append(&record);
+                has_succeeded &= result.is_ok();
+                to_core.put(Input::RaftDone { number, result });
+            }
         }
-        has_succeeded
+        has_succeeded && !is_displaced
     };
     Worker::start("raft-log", work)
 }

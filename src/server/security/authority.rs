@@ -1,6 +1,7 @@
 //! A small certificate authority (CA) for one cluster: a directory with its certificate and key, and one subdirectory
 //! for each member and administrator. Such a subdirectory is self-contained, and is copied to the host of its owner.
 
+use crate::bound_fs::{self, BoundPath};
 use crate::root::give_to_owner;
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::ErrorKind::{InvalidInput, NotFound, Unsupported};
@@ -205,9 +206,15 @@ fn host_alt_name(text: &str) -> Result<SanType> {
 }
 
 pub(super) fn create_private_directory(path: &Path) -> Result<()> {
-    let made = DirBuilder::new().recursive(true).mode(0o700).create(path);
-    give_to_owner(path);
+    let place = path_for_change(path)?;
+    let made = DirBuilder::new().recursive(true).mode(0o700).create(&place);
+    give_to_owner(&place);
     made.map_err(|source| SecurityError::Write { path: path.to_owned(), source })
+}
+
+fn path_for_change(path: &Path) -> Result<BoundPath> {
+    bound_fs::path_for_change(path)
+        .map_err(|source| SecurityError::Write { path: path.to_owned(), source })
 }
 
 fn write_new_file(path: &Path, text: &str, mode: u32) -> Result<()> {
@@ -215,8 +222,9 @@ fn write_new_file(path: &Path, text: &str, mode: u32) -> Result<()> {
 }
 
 fn write_and_sync(options: &OpenOptions, path: &Path, text: &str) -> Result<()> {
-    let written = options.open(path).and_then(|mut file: File| {
-        give_to_owner(path);
+    let place = path_for_change(path)?;
+    let written = options.open(&place).and_then(|mut file: File| {
+        give_to_owner(&place);
         file.write_all(text.as_bytes())?;
         file.sync_all()
     });
@@ -226,9 +234,10 @@ fn write_and_sync(options: &OpenOptions, path: &Path, text: &str) -> Result<()> 
 pub(crate) fn replace_file(path: &Path, text: &str, mode: u32) -> Result<()> {
     let new = path.with_extension("new");
     // An earlier attempt may have left the temporary file behind.
-    let _ = fs::remove_file(&new);
+    let _ = bound_fs::remove_file(&new);
     write_new_file(&new, text, mode)?;
-    let renamed = fs::rename(&new, path).and_then(|()| sync_parent(path));
+    let renamed =
+        bound_fs::rename(&new, path).and_then(|()| sync_parent(&bound_fs::path_for_use(path)?));
     renamed.map_err(|source| SecurityError::Write { path: path.to_owned(), source })
 }
 

@@ -245,7 +245,7 @@ impl TrustBundle {
         if !self.revocation_lists.is_empty() {
             return replace_file(&files.lists(), &self.crls_pem(), 0o644);
         }
-        match std::fs::remove_file(files.lists()) {
+        match crate::bound_fs::remove_file(&files.lists()) {
             Err(source) if source.kind() != std::io::ErrorKind::NotFound => {
                 Err(SecurityError::Write { path: files.lists(), source })
             }

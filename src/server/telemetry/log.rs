@@ -120,7 +120,11 @@ struct LogFile {
 }
 
 fn open_file(path: &Path) -> io::Result<File> {
-    OpenOptions::new().append(true).create(true).mode(0o600).open(path)
+    OpenOptions::new()
+        .append(true)
+        .create(true)
+        .mode(0o600)
+        .open(crate::bound_fs::path_for_change(path)?)
 }
 
 impl Write for LogFile {

@@ -115,12 +115,16 @@ impl PosixDisk {
     /// Whether this is a node's directory on a file system that this module is for.
     pub(super) fn holds_blocks(&self) -> bool {
         self.permissions == CreationPermissions::Private
-            && statfs(&self.root).is_ok_and(|file_system| is_ext4_or_xfs(&file_system))
+            && self
+                .shared
+                .root()
+                .and_then(|root| Ok(statfs(&*root)?))
+                .is_ok_and(|found| is_ext4_or_xfs(&found))
     }
 
     fn is_spare_file_ready(&self, name: &str) -> bool {
         let is_ready = |meta| allocated_bytes(&meta) >= SPARE_FILE_BYTES && meta.len() == 0;
-        fs::symlink_metadata(self.root.join(name)).is_ok_and(is_ready)
+        self.shared.locate(name).and_then(fs::symlink_metadata).is_ok_and(is_ready)
     }
 
     /// Creates the spare files that are missing, unless the reserve may need the space.
@@ -129,23 +133,28 @@ impl PosixDisk {
             return Ok(());
         }
         for name in SPARE_FILES.into_iter().filter(|name| !self.is_spare_file_ready(name)) {
-            let path = self.prepare_path_for_write("create", name).map_err(io::Error::other)?;
+            let path =
+                self.prepare_for_write("create", &[name]).map_err(io::Error::other)?.join(name);
             let file = self.create_file_options().truncate(true).open(path)?;
             fallocate(file, FallocateFlags::KEEP_SIZE, 0, SPARE_FILE_BYTES)?;
         }
-        let directory = self.root.join(SPARE_DIRECTORY);
-        if directory.exists() { Ok(()) } else { self.make_dirs(&directory) }
+        let root = self.shared.root()?;
+        let directory = root.join(SPARE_DIRECTORY);
+        if directory.exists() { Ok(()) } else { self.make_dirs(&root, &directory) }
     }
 
     /// See `Disk::take_spare_file`.
     pub(super) fn rename_spare_to(&self, name: &str, bytes: u64) -> bool {
-        let Ok(path) = self.checked_path("create", name) else { return false };
+        let (Ok(_), Ok(root)) = (self.checked_path("create", name), self.shared.root()) else {
+            return false;
+        };
+        let path = root.join(name);
         let mut ready = SPARE_FILES.into_iter().filter(|spare| self.is_spare_file_ready(spare));
         bytes <= SPARE_FILE_BYTES
             && ready.any(|spare| {
                 if let Some(missing) = path.parent().filter(|parent| !parent.exists()) {
                     // If this fails, so does the next line.
-                    let _ = fs::rename(self.root.join(SPARE_DIRECTORY), missing);
+                    let _ = fs::rename(root.join(SPARE_DIRECTORY), missing);
                 }
                 self.rename(spare, name).is_ok()
             })

@@ -9,6 +9,7 @@
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::num::NonZeroU64;
+use std::os::fd::AsFd;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -114,10 +115,14 @@ impl DiskFile for PosixFile {
         &self.name
     }
 
-    /// Looks up the name without opening a file. Follows a link.
+    /// Looks up the name without opening a file. Follows a link. Fails if the node is displaced (`bound`).
     fn is_named(&self, name: &str) -> Result<bool, DiskError> {
-        let path = self.open_file.disk_state.root.join(name);
-        match fs::metadata(&path) {
+        let disk = &self.open_file.disk_state;
+        if let Some(bound) = disk.bound.get() {
+            bound.check_for_file(self.open_file.file().as_fd())?;
+        }
+        let path = disk.root.join(name);
+        match disk.locate(name).and_then(fs::metadata) {
             Ok(meta) => Ok((meta.dev(), meta.ino()) == self.open_file.device_and_inode()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
             Err(error) => Err(to_disk_error("look for", &path)(error)),
@@ -126,7 +131,8 @@ impl DiskFile for PosixFile {
 
     fn lead_to(&self, name: &str) -> Result<(), DiskError> {
         let path = self.open_file.disk_state.root.join(name);
-        let opened = OpenOptions::new().read(true).write(true).open(&path);
+        let place = self.open_file.disk_state.locate(name);
+        let opened = place.and_then(|place| OpenOptions::new().read(true).write(true).open(place));
         let file = opened.map_err(to_disk_error("open", &path))?;
         let meta = file.metadata().map_err(to_disk_error("open", &path))?;
         let key = (meta.dev(), meta.ino());

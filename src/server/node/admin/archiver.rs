@@ -44,6 +44,7 @@ use crate::archive::{
     self, ArchiveEncryptionKeys, ArchiveHealthTracker, ArchiveUpdateRequest, FolderName, Store,
     UpToDateAt, WriteError, WriteOutcome, Writer, WriterPlace,
 };
+use crate::bound_fs;
 use crate::config::Config;
 use crate::disk::last::LastTransaction;
 use crate::enrolment::home::EnrolmentDirectory;
@@ -171,12 +172,12 @@ fn follow_orders_from_core(core: &CoreClient, node: &OwnNode, log: &Logger) {
         if orders.backup_wall_us > backup_wall_us {
             backup_wall_us = orders.backup_wall_us;
             // A failed write is tolerable: the other nodes also remember the time of the backup.
-            let _ = std::fs::write(&backup_file, format!("{backup_wall_us}\n"));
+            let _ = bound_fs::write(&backup_file, format!("{backup_wall_us}\n"));
         }
         // The disk may be full, so a failed write is repeated in the next turn.
         if let Some(refused) = orders.refused_backup.take()
             && refused_backup.as_ref() != Some(&refused)
-            && std::fs::write(&refusal_file, refused.encode_to_vec()).is_ok()
+            && bound_fs::write(&refusal_file, refused.encode_to_vec()).is_ok()
         {
             refused_backup = Some(refused);
         }
@@ -516,7 +517,7 @@ impl ArchiveUploader {
             Err(error) => return Err(error.into()),
         }
         if std::mem::take(&mut self.writer.may_take_over_archive) {
-            std::fs::remove_file(term.node.directory.join(TAKEOVER_MARKER_FILE))?;
+            bound_fs::remove_file(&term.node.directory.join(TAKEOVER_MARKER_FILE))?;
         }
         Ok(true)
     }

@@ -38,6 +38,7 @@ use slog::Logger;
 use tokio::sync::{mpsc, oneshot};
 
 use super::admin_gateway::AdminGateway;
+use crate::bound_fs;
 use crate::config::{Config, CtlSocketConfig};
 use crate::enrolment::home::EnrolmentDirectory;
 use crate::enrolment::issuer::Issuer;
@@ -167,13 +168,18 @@ impl EnrolmentService {
         self.peer_port_move_channel.1.lock().await.recv().await.expect("this has a sender")
     }
 
-    /// Runs `work`, which reads files or waits for other nodes, on a thread that may block.
+    /// Runs `work`, which reads files or waits for other nodes, on a thread that may block. Refuses it while the
+    /// path of the node's directory leads elsewhere.
     async fn blocking<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&EnrolmentService) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         let this = self.clone();
-        let done = tokio::task::spawn_blocking(move || work(&this)).await;
+        let checked_work = move || match bound_fs::check(this.directory.path()) {
+            Ok(()) => work(&this),
+            Err(why) => Err(EnrolmentError::NotNow(why.to_string())),
+        };
+        let done = tokio::task::spawn_blocking(checked_work).await;
         done.unwrap_or_else(|_| Err(EnrolmentError::NotNow("the node is stopping".to_owned())))
     }
 }

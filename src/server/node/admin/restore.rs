@@ -15,6 +15,7 @@ use tokio::runtime::Handle;
 
 use super::admin_gateway::AdminGateway;
 use super::files::CoreClient;
+use crate::bound_fs;
 use crate::disk::private::create_file;
 use crate::system::lock;
 
@@ -86,11 +87,12 @@ impl RestoreHandler {
 
     /// Appends a part of an upload; empty data removes the file. Nothing is synced: the next process removes it anyway.
     fn append_upload_part(&self, upload: &Upload) -> io::Result<()> {
-        let path = self.directory.join(upload_name(upload.id));
+        let directory = bound_fs::path_for_change(&self.directory)?;
+        let path = directory.join(upload_name(upload.id));
         if upload.data.is_empty() {
             return fs::remove_file(path);
         }
-        let space = rustix::fs::statvfs(&self.directory)?;
+        let space = rustix::fs::statvfs(&*directory)?;
         if crate::disk::free_space::available_bytes(&space) < UPLOAD_FREE_DISK_BYTES_MIN {
             return Err(io::ErrorKind::StorageFull.into());
         }
@@ -111,7 +113,8 @@ impl RestoreHandler {
             let id = name.rsplit_once('-').and_then(|(_, id)| u64::from_str_radix(id, 16).ok());
             id.is_some_and(|id| upload_name(id) == name)
         };
-        for entry in fs::read_dir(&self.directory).into_iter().flatten().flatten() {
+        let Ok(directory) = bound_fs::path_for_change(&self.directory) else { return };
+        for entry in fs::read_dir(&directory).into_iter().flatten().flatten() {
             if entry.file_name().to_str().is_some_and(is_upload) {
                 // The next upload tries again.
                 let _ = fs::remove_file(entry.path());

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use packmaster_proto::control::ArchiveReport;
 use prost::Message;
 
+use crate::bound_fs;
 use crate::disk::private::{create_file, sync_dir};
 use crate::system::parent;
 
@@ -48,13 +49,14 @@ impl ArchiveReportFile {
         }
         self.last_written_report = report.clone();
         self.last_write_time = Instant::now();
-        let new = self.path.with_extension("new");
+        let path = bound_fs::path_for_change(&self.path)?;
+        let new = path.with_extension("new");
         // A crash may have left the temporary file behind.
         let _ = fs::remove_file(&new);
         let mut file = create_file(&new)?;
         file.write_all(&report.encode_to_vec())?;
         file.sync_all()?;
-        fs::rename(&new, &self.path)?;
-        sync_dir(parent(&self.path))
+        fs::rename(&new, &path)?;
+        sync_dir(parent(&path))
     }
 }
