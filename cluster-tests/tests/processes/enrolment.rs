@@ -3,6 +3,7 @@
 mod addresses;
 mod authority;
 mod console;
+mod displaced;
 mod expiry;
 mod hosts;
 mod lost_directory;

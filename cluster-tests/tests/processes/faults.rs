@@ -2,6 +2,7 @@
 
 pub mod damaged_everywhere;
 pub mod damaged_garbage;
+pub mod displaced;
 pub mod durability;
 pub mod failover;
 pub mod late_commands;
