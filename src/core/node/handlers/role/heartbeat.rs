@@ -24,11 +24,12 @@ impl Role {
         if let Some(why) = cx.shutdown.disk_failure_text() {
             return Some(why.to_owned());
         }
-        if let Some(ms) = local_file::disk_stuck_ms(cx) {
-            return Some(format!("its disk has not finished a task for {ms} ms"));
-        }
+        // This comes first, since tasks wait while the node has no directory.
         if let Some(text) = cx.file.unlinked_file_text() {
             return Some(text);
+        }
+        if let Some(ms) = local_file::disk_stuck_ms(cx) {
+            return Some(format!("its disk has not finished a task for {ms} ms"));
         }
         // If this node were elected, it would never learn of it.
         if has_other_raft_log(cx) {
