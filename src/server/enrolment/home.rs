@@ -24,6 +24,7 @@ use super::kind::End;
 use super::original::ImportedFileStamp;
 use super::records::{self, Records};
 use super::{EnrolmentError, Result, refuse};
+use crate::bound_fs;
 use crate::config::{Config, RawConfig, RawTls, Tls, file};
 use crate::disk::posix::PosixDisk;
 use crate::security::issuing::{self, CertificateFields, TrustBundle};
@@ -311,7 +312,7 @@ pub(super) fn replace_file(path: &Path, text: &str, mode: u32) -> Result<()> {
         && matches!(source.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
         && unfinished != path
     {
-        let _ = std::fs::remove_file(unfinished);
+        let _ = bound_fs::remove_file(unfinished);
         if replace_using_reserve(path, text, mode).is_some() {
             return Ok(());
         }
@@ -328,5 +329,6 @@ fn replace_using_reserve(path: &Path, text: &str, mode: u32) -> Option<()> {
     }
     let name = path.strip_prefix(home).ok()?.to_str()?;
     whole::write(&PosixDisk::new(home).private(), name, text.as_bytes()).ok()?;
-    std::fs::set_permissions(path, PermissionsExt::from_mode(mode)).ok()
+    let place = bound_fs::path_for_change(path).ok()?;
+    std::fs::set_permissions(&place, PermissionsExt::from_mode(mode)).ok()
 }

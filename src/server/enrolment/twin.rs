@@ -11,6 +11,7 @@ use super::copy::{have_same_address, originals_of, originals_to_replace};
 use super::home::{EnrolmentDirectory, replace_file};
 use super::kind::{DirectoryKind, End};
 use super::records::{Records, StandIn, stand_in_paths};
+use crate::bound_fs;
 
 /// Call this at each start of the node in `home`.
 pub(crate) fn record_start(home: &EnrolmentDirectory) {
@@ -65,7 +66,7 @@ pub(super) fn remove_carried_record(home: &EnrolmentDirectory) {
 pub(crate) fn report(home: &EnrolmentDirectory) -> Option<Twin> {
     let StandIn { directory, record } = Records::read(home).stand_in?;
     let Some(finding) = compare(home, &directory) else {
-        let _ = std::fs::remove_file(record);
+        let _ = bound_fs::remove_file(&record);
         return None;
     };
     let [path, record] = [directory.path(), &record].map(|path| path.display().to_string());
