@@ -3,17 +3,19 @@
 //! From the bottom up:
 //!
 //! * `store`, `directory`, `s3`, `s3_settings`, `credentials`: where the objects are
+//! * `binding`, `bound_store`: keep the work in one directory, whatever appears at its path
 //! * `names`, `object`, `place`, `encoding`, `version_1`: what they are called and what they contain
 //! * `fetch`, `folder`, `survey`: which files they form, and what is missing
 //! * `choice`, `reader`: restores; `inspect`: what can be restored
 //! * `relation`, `upload`, `writer`: whether a replica continues the archive, and its upload
-//! * `prune`: removes old folders
+//! * `proof`, `prune`: remove old folders, only from the archive that the writer continues
 //! * `health`, `verification`: what a cluster's status may say about its archive
 //!
 //! Only `prune` removes objects, and no clock decides which history is the newest.
 
+mod binding;
+mod bound_store;
 mod choice;
-
 mod credentials;
 mod directory;
 mod encoding;
@@ -24,6 +26,7 @@ mod inspect;
 mod names;
 mod object;
 mod place;
+mod proof;
 mod prune;
 mod reader;
 mod relation;
@@ -42,6 +45,8 @@ mod testing;
 #[cfg(test)]
 mod tests;
 
+pub use binding::{DirectoryBinding, DirectoryId};
+pub use bound_store::BoundStore;
 pub use choice::{FolderUpToPiece, VerifiedState};
 pub use encoding::{ArchiveEncryptionKeys, SecretKeyFileArg};
 pub use folder::FolderRecipients;
@@ -50,6 +55,7 @@ pub use inspect::{RestorableInventory, RestorableRange, gap, inspect_archive, ne
 pub use names::FolderName;
 pub use object::{PieceSummary, TransactionRef};
 pub use place::{FormerRetention, WriterPlace};
+pub use proof::ArchiveProof;
 pub use prune::prune;
 pub use reader::{Reader, RestoreError, RestorePoint, restore};
 pub use store::{Store, local_path, open};

@@ -8,6 +8,7 @@ pub mod cluster_from_copy;
 pub mod follower;
 pub mod full_archive;
 pub mod lost_archive;
+pub mod other_directory;
 pub mod own_archive;
 pub mod picky_s3;
 pub mod plans;

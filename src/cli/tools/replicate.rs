@@ -11,14 +11,15 @@ use std::time::Duration;
 
 use anyhow::{anyhow, bail, ensure};
 use archiving::Archiver;
+use destination::Destination;
 use local::LocalFileSource;
 use nodes::ClusterSource;
 use packmaster_core::next_step::{self, NextStep};
 use packmaster_core::replica::{Options, Replica, ReplicaError, SharedSource, SourceError};
+use packmaster_core::storage::Disk;
 use packmaster_core::storage::task::CURRENT;
 use packmaster_server::config::{PEER_PORT, split_list, with_port};
 use packmaster_server::disk::HashBehind;
-use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::errln;
 use packmaster_server::security::{SecurityError, TlsOption};
 use remote::RemoteSource;
@@ -35,6 +36,7 @@ use crate::tools::{
 
 mod archiving;
 mod changes;
+mod destination;
 mod follow;
 mod gain;
 mod imported;
@@ -45,6 +47,7 @@ mod once;
 pub(crate) mod remote;
 mod report;
 pub mod serve;
+mod source_directory;
 mod waiting;
 
 /// Exit status if the files cannot be verified to be the same database.
@@ -178,11 +181,7 @@ pub fn run(mut args: Args) -> ExitCode {
     let next =
         advise_rebase("To copy the source anyway, and keep the current replica beside the new one");
     let unchanged = format!("{} was not changed. {next}", args.dest.display());
-    let ended = match build_replica_and_archiver(&args) {
-        Ok((replica, archiver)) if args.follow => follow::run(args, replica, archiver),
-        Ok((replica, archiver)) => once::replicate_once(&args, replica, archiver),
-        Err(why) => Err(ReplicaError::Refused(why.to_string()).into()),
-    };
+    let ended = replicate(args);
     let Err(failure) = ended else { return ExitCode::SUCCESS };
     let is_diverged = matches!(failure, Failure::Replica(ReplicaError::Diverged(_)));
     match &failure {
@@ -196,6 +195,20 @@ pub fn run(mut args: Args) -> ExitCode {
         print(&json!({"outcome": outcome, "message": failure.to_string()}).to_string());
     }
     ExitCode::from(if is_diverged { EXIT_STATUS_DIVERGED } else { 1 })
+}
+
+fn replicate(args: Args) -> Result<(), Failure> {
+    let refused = |why: anyhow::Error| ReplicaError::Refused(why.to_string());
+    validate_arguments(&args).map_err(refused)?;
+    let (dir, name) = split_dir_and_name(&args.dest).map_err(refused)?;
+    let destination = Destination::new(dir, name);
+    let (replica, archiver) =
+        build_replica_and_archiver(&args, destination.disk(), name).map_err(refused)?;
+    if args.follow {
+        follow::run(args, replica, destination, archiver)
+    } else {
+        once::replicate_once(&args, replica, archiver)
+    }
 }
 
 fn parse_archive_interval(text: &str) -> anyhow::Result<Duration> {
@@ -258,16 +271,17 @@ fn advise_rebase(why: &str) -> NextStep {
     next_step::run(command_line_with_flag("--rebase"), why)
 }
 
-fn build_replica_and_archiver(args: &Args) -> anyhow::Result<(Replica, Option<Archiver>)> {
-    validate_arguments(args)?;
-    let (dir, name) = split_dir_and_name(&args.dest)?;
+fn build_replica_and_archiver(
+    args: &Args,
+    disk: Arc<dyn Disk>,
+    name: &str,
+) -> anyhow::Result<(Replica, Option<Archiver>)> {
     let progress =
         if args.follow { gain::warn_if_falling_behind() } else { progress_bar_callback() };
     let Args { rebase, verify_all, .. } = *args;
     let options = Options { rebase, verify_all, until: args.at.requested_moment() };
-    let disk = PosixDisk::new(dir).for_copies().writing_behind();
     let dest = args.dest.clone();
-    let replica = Replica::new(Arc::new(disk), name, options, progress)
+    let replica = Replica::new(disk, name, options, progress)
         .hashed_by(HashBehind::start)
         .stamped_by(Box::new(move || file_change_fingerprint(&dest)));
     let Some(place) = &args.archive else { return Ok((replica, None)) };

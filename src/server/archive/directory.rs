@@ -1,12 +1,14 @@
 //! An archive in a directory.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use crate::disk::private::{create_dir, create_file, sync_dir};
-use crate::system::parent;
+use crate::system::{lock, parent};
 use bytes::Bytes;
 use packmaster_core::replica::SourceError;
 
@@ -20,26 +22,14 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
 
 pub struct DirectoryStore {
     root: PathBuf,
-    removes_abandoned_parts: bool,
+    /// The abandoned unfinished objects that listings have seen.
+    abandoned_parts: Mutex<BTreeSet<PathBuf>>,
     encryption_keys: ArchiveEncryptionKeys,
 }
 
 impl DirectoryStore {
-    /// If `removes_abandoned_parts` is set, a listing also removes abandoned unfinished objects.
-    pub fn new(
-        root: PathBuf,
-        removes_abandoned_parts: bool,
-        encryption_keys: ArchiveEncryptionKeys,
-    ) -> DirectoryStore {
-        DirectoryStore { root, removes_abandoned_parts, encryption_keys }
-    }
-
-    fn remove_if_abandoned(&self, path: &Path) {
-        let age = fs::metadata(path).and_then(|meta| meta.modified()).map(|time| time.elapsed());
-        if self.removes_abandoned_parts && matches!(age, Ok(Ok(age)) if age > ABANDONED_AFTER) {
-            // The next listing tries again.
-            let _ = fs::remove_file(path);
-        }
+    pub fn new(root: PathBuf, encryption_keys: ArchiveEncryptionKeys) -> DirectoryStore {
+        DirectoryStore { root, abandoned_parts: Mutex::default(), encryption_keys }
     }
 
     fn write(&self, folder: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
@@ -59,6 +49,11 @@ impl DirectoryStore {
         }
         written.and_then(|()| sync_dir(folder))
     }
+}
+
+fn is_abandoned(part: &Path) -> bool {
+    let age = fs::metadata(part).and_then(|meta| meta.modified()).map(|time| time.elapsed());
+    matches!(age, Ok(Ok(age)) if age > ABANDONED_AFTER)
 }
 
 /// The names in a directory; none if it is missing.
@@ -98,7 +93,8 @@ impl Store for DirectoryStore {
             }
             for name in list_entry_names(&dir)? {
                 if name.starts_with('.') && name.ends_with(UNFINISHED_SUFFIX) {
-                    self.remove_if_abandoned(&dir.join(name));
+                    let abandoned = Some(dir.join(name)).filter(|part| is_abandoned(part));
+                    lock(&self.abandoned_parts).extend(abandoned);
                 } else {
                     found(&folder, &name);
                 }
@@ -137,6 +133,18 @@ impl Store for DirectoryStore {
         }
     }
 
+    fn remove_abandoned_parts(&self) {
+        let parts = std::mem::take(&mut *lock(&self.abandoned_parts));
+        for part in parts.iter().filter(|part| is_abandoned(part)) {
+            // The next listing finds it again.
+            let _ = fs::remove_file(part);
+        }
+    }
+
+    fn directory(&self) -> Option<&Path> {
+        Some(&self.root)
+    }
+
     fn encryption_keys(&self) -> &ArchiveEncryptionKeys {
         &self.encryption_keys
     }
@@ -156,7 +164,7 @@ mod tests {
     fn a_file_in_the_place_of_the_archive_is_not_an_empty_archive() {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path().join("archive");
-        let store = DirectoryStore::new(root.clone(), true, ArchiveEncryptionKeys::default());
+        let store = DirectoryStore::new(root.clone(), ArchiveEncryptionKeys::default());
         store.list(None, &mut |_, name| panic!("a missing archive has {name}")).unwrap();
         fs::write(&root, "text").unwrap();
         let why = store.list(None, &mut |_, _| {}).unwrap_err().to_string();

@@ -31,6 +31,15 @@ pub trait Store: Send + Sync {
     /// Removes an object. It is not an error if the object is missing.
     fn remove(&self, folder: &str, name: &str) -> Result<(), SourceError>;
 
+    /// Removes the unfinished objects of dead writers, if a listing has seen some. Only for an archive that is proved
+    /// to be the caller's own.
+    fn remove_abandoned_parts(&self) {}
+
+    /// The path of an archive in a directory.
+    fn directory(&self) -> Option<&Path> {
+        None
+    }
+
     fn encryption_keys(&self) -> &ArchiveEncryptionKeys;
 
     /// Whether a reader should fetch objects before it needs them, which takes threads and memory.
@@ -72,7 +81,7 @@ pub fn open(
         _ => return Err(refused(&"an archive is a directory or s3://BUCKET/PREFIX")),
     };
     check_archive_path(&path, writes).map_err(|why| SourceError::Refused(why.to_string()))?;
-    Ok(Arc::new(DirectoryStore::new(path, writes, keys)))
+    Ok(Arc::new(DirectoryStore::new(path, keys)))
 }
 
 fn parse_url(place: &str) -> Option<Url> {

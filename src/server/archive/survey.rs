@@ -6,7 +6,7 @@ use std::sync::Arc;
 use packmaster_core::replica::SourceError;
 
 use super::folder::Folder;
-use super::names::{FolderName, NEXT, VERSION};
+use super::names::{FolderName, NEXT, Piece, VERSION};
 use super::object::ObjectError;
 use super::store::Store;
 
@@ -73,6 +73,12 @@ impl ArchiveListing {
             }
         }
         Ok(())
+    }
+
+    /// Whether the history has this folder, and in it `piece` if one is given.
+    pub fn has(&self, name: &FolderName, piece: Option<Piece>) -> bool {
+        let folder = self.folders.iter().find(|folder| folder.name == *name);
+        folder.is_some_and(|folder| piece.is_none_or(|piece| folder.pieces.contains(&piece)))
     }
 
     pub fn take_unfinished_or_new(&mut self, store: &Arc<dyn Store>, name: FolderName) -> Folder {

@@ -16,10 +16,12 @@ use packmaster_core::replica::{Origin, ReplicaError, ReplicaFile, SourceError};
 use packmaster_core::storage::DiskFile;
 use packmaster_core::types::{Epoch, Now};
 
+use super::bound_store::BoundStore;
 use super::folder::{Folder, FolderRecipients};
 use super::names::{BaseIdentity, FolderName, Piece};
 use super::object::{self, PieceSummary};
 use super::place::WriterPlace;
+use super::proof::ArchiveProof;
 use super::relation::FileToFolderRelation::{Continues, Follows, GivenUp, Older, Unproved};
 use super::relation::{self, FileToArchive, FileToFolderRelation, file_contains_piece};
 use super::store::Store;
@@ -79,7 +81,7 @@ pub enum WriteError {
     NeedsRebase(String),
     #[error("{0}: give this database an archive of its own")]
     OtherDatabase(String),
-    /// The archive is missing what `Writer::expected_end` names.
+    /// The archive is missing what `Writer::expected_end` names, or another directory is at its path.
     #[error("{0}")]
     Missing(String),
     #[error(transparent)]
@@ -122,6 +124,8 @@ impl ExpectedArchiveEnd {
 /// Uploads the new parts of a replica's file to an archive.
 pub struct Writer {
     store: Arc<dyn Store>,
+    /// The same store. Each update binds it to the directory that it examines.
+    bound_store: Arc<BoundStore>,
     pub piece_bytes: u64,
     pub parallel_uploads: usize,
     /// How many bytes of the file that is being uploaded the archive has. Another thread may watch it.
@@ -151,7 +155,7 @@ pub struct Writer {
     updates_since_listing: usize,
     was_last_update_undecided: bool,
     has_last_update_failed: bool,
-    may_prune: bool,
+    proof: Option<ArchiveProof>,
     last_file_and_base: Option<(Arc<dyn DiskFile>, BaseIdentity)>,
     /// The last piece of the archive that a file of the replica contained.
     last_archived_piece: Option<ArchivedPiece>,
@@ -174,8 +178,10 @@ impl Writer {
     }
 
     pub fn new(store: Arc<dyn Store>) -> Writer {
+        let bound_store = BoundStore::new(store);
         Writer {
-            store,
+            store: bound_store.clone(),
+            bound_store,
             piece_bytes: PIECE_BYTES,
             parallel_uploads: PARALLEL_UPLOADS,
             uploaded_offset: Arc::default(),
@@ -193,7 +199,7 @@ impl Writer {
             updates_since_listing: 0,
             was_last_update_undecided: false,
             has_last_update_failed: false,
-            may_prune: false,
+            proof: None,
             last_file_and_base: None,
             last_archived_piece: None,
             is_last_file_compared: false,
@@ -220,7 +226,33 @@ impl Writer {
     /// Whether the last comparison has shown that the file may continue the archive, even if its upload then failed.
     /// Nothing may be removed otherwise: the archive may be another database's, or have a newer history than the file.
     pub fn may_prune(&self) -> bool {
-        self.may_prune
+        self.proof.is_some()
+    }
+
+    /// The archive for which `may_prune` holds.
+    pub fn proof(&self) -> Option<ArchiveProof> {
+        self.proof.clone()
+    }
+
+    /// Turns to the directory that is at the archive's path now. Nothing is known about another one than before.
+    fn bind_to_present_directory(&mut self) {
+        if self.bound_store.bind_to_present() {
+            self.cached_listing = None;
+            self.proof = None;
+        }
+    }
+
+    /// Why a directory that has appeared at the archive's path is not the archive that this writer has written.
+    fn why_directory_is_foreign(&self, listing: &ArchiveListing) -> Option<String> {
+        let ArchivedPiece { folder, piece, .. } = self.last_archived_piece.as_ref()?;
+        // Another writer of this database may have gone on, and pruned that folder.
+        let is_pruned = listing.folders.first().is_some_and(|oldest| {
+            oldest.name > *folder && oldest.name.database_id == folder.database_id
+        });
+        let is_own = is_pruned || listing.has(folder, Some(*piece));
+        (!is_own && self.bound_store.is_in_new_directory()).then(|| {
+            format!("another directory is at its path, without what was last written to {folder}")
+        })
     }
 
     /// Removes what no restore within `keep_us` needs, for a writer that has only its own clock. The clock is trusted
@@ -254,7 +286,11 @@ impl Writer {
     }
 
     /// The generation and seq at which the archive ends; None unless it belongs to the cluster with this origin.
-    pub fn last_generation_and_seq(&self, origin: Option<Origin>) -> Result<Option<(u64, u64)>> {
+    pub fn last_generation_and_seq(
+        &mut self,
+        origin: Option<Origin>,
+    ) -> Result<Option<(u64, u64)>> {
+        self.bind_to_present_directory();
         let mut listing = ArchiveListing::from_store(&self.store)?;
         let Some(newest) = listing.folders.last_mut() else { return Ok(None) };
         newest.load_head_and_pieces()?;
@@ -275,6 +311,7 @@ impl Writer {
         update: &ArchiveUpdateRequest,
         idle_us: u64,
     ) -> Result<WriteOutcome, WriteError> {
+        self.bind_to_present_directory();
         let listing = self.current_listing(update);
         let written =
             listing.and_then(|listing| self.update_from_listing(listing, update, idle_us));
@@ -327,9 +364,10 @@ impl Writer {
         update: &ArchiveUpdateRequest,
         idle_us: u64,
     ) -> Result<WriteOutcome, WriteError> {
-        self.may_prune = false;
+        self.proof = None;
         let expected = self.expected_end.as_ref();
-        if let Some(why) = expected.and_then(|expected| expected.why_not_reached(&listing)) {
+        let not_reached = expected.and_then(|expected| expected.why_not_reached(&listing));
+        if let Some(why) = not_reached.or_else(|| self.why_directory_is_foreign(&listing)) {
             return Err(WriteError::Missing(why));
         }
         let replica = &update.replica;

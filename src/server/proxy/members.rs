@@ -10,24 +10,27 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use packmaster_core::proxy::KnownVoters;
 use rustix::fs::OFlags;
 use serde::{Deserialize, Serialize};
-use slog::{Logger, warn};
+use slog::{Logger, info, warn};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_blocking};
 
 use super::dial::Dialer;
+use crate::archive::DirectoryBinding;
 use crate::config::{DurusAddress, ProxyConfig};
 use crate::node::clients::proxy_link::ProxyLinks;
-use crate::system::with_suffix;
+use crate::system::{parent, with_suffix};
 
 const MEMBERS_FILE_BYTES_MAX: u64 = 1 << 20;
+const SUSPENDED_RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// The addresses of nodes that a proxy has learned from its cluster.
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct LearnedMembers {
     /// The origin of the members' cluster.
     pub origin: Bytes,
@@ -38,7 +41,7 @@ pub struct LearnedMembers {
 }
 
 /// The content of the file, as JSON.
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 struct MembersJson {
     listed: Vec<String>,
     learned: LearnedMembers,
@@ -49,6 +52,19 @@ struct MembersJson {
 pub struct MembersFile {
     path: PathBuf,
     configured_nodes: Vec<String>,
+}
+
+/// Writes the file only in its own directory. In another one, it may be all that another proxy knows about its voters.
+struct MembersWriter {
+    file: MembersFile,
+    binding: DirectoryBinding,
+    /// What this process has found at its start, or has last written.
+    own_content: Option<MembersJson>,
+}
+
+enum SaveError {
+    OtherDirectory(io::Error),
+    Failed(io::Error),
 }
 
 pub async fn sync_links_with_learned(
@@ -123,18 +139,39 @@ impl MembersFile {
     }
 
     /// Writes the file after each change. A failure only means that the next process does not remember the members.
+    /// While another directory is in the place of the file's own, the write waits.
     pub async fn save_on_each_change(self, mut news: watch::Receiver<LearnedMembers>, log: Logger) {
-        while news.changed().await.is_ok() {
-            let file = self.clone();
+        let file = self.clone();
+        let Ok(mut writer) = spawn_blocking(move || MembersWriter::new(file)).await else { return };
+        let mut is_suspended = false;
+        while is_suspended || news.changed().await.is_ok() {
             let learned = news.borrow_and_update().clone();
-            if let Ok(Err(error)) = spawn_blocking(move || file.write(learned)).await {
-                warn!(log, "cannot remember the members for the next start: set members_file to a path that this user \
-                    can write"; "file" => %self.path.display(), "why" => %error);
+            let write = move || (writer.write(learned), writer);
+            let Ok((written, returned)) = spawn_blocking(write).await else { return };
+            writer = returned;
+            let was_suspended = is_suspended;
+            is_suspended = matches!(written, Err(SaveError::OtherDirectory(_)));
+            match written {
+                Ok(()) if was_suspended => {
+                    info!(log, "the members are remembered again"; "file" => %self.path.display());
+                }
+                Ok(()) => {}
+                Err(SaveError::OtherDirectory(why)) => {
+                    if !was_suspended {
+                        warn!(log, "cannot remember the members until the directory of their file is back: mount it, \
+                            or restart this proxy"; "file" => %self.path.display(), "why" => %why);
+                    }
+                    tokio::time::sleep(SUSPENDED_RETRY_PAUSE).await;
+                }
+                Err(SaveError::Failed(error)) => {
+                    warn!(log, "cannot remember the members for the next start: set members_file to a path that this \
+                        user can write"; "file" => %self.path.display(), "why" => %error);
+                }
             }
         }
     }
 
-    fn write(self, learned: LearnedMembers) -> io::Result<()> {
+    fn write(&self, stored: &MembersJson) -> io::Result<()> {
         if self.read_and_parse().is_err_and(|error| error.kind() == ErrorKind::InvalidData) {
             let why = "the file has other content: remove it if nobody needs it";
             return Err(io::Error::other(why));
@@ -143,12 +180,34 @@ impl MembersFile {
         // A reload keeps the process id, and may have interrupted an earlier write. Any other error shows below.
         let _ = fs::remove_file(&new);
         let mut file = File::options().write(true).create_new(true).mode(0o600).open(&new)?;
-        file.write_all(&serde_json::to_vec(&MembersJson {
-            listed: self.configured_nodes,
-            learned,
-        })?)?;
+        file.write_all(&serde_json::to_vec(stored)?)?;
         file.sync_all()?;
         fs::rename(new, &self.path)?;
         File::open(self.path.with_file_name("."))?.sync_all()
+    }
+}
+
+impl MembersWriter {
+    fn new(file: MembersFile) -> MembersWriter {
+        let binding = DirectoryBinding::new(parent(&file.path));
+        MembersWriter { own_content: file.read_and_parse().ok(), file, binding }
+    }
+
+    fn write(&mut self, learned: LearnedMembers) -> Result<(), SaveError> {
+        if let Err(why) = self.binding.check() {
+            let present = self.binding.present();
+            let is_own = match self.file.read_and_parse() {
+                Ok(found) => self.own_content.as_ref() == Some(&found),
+                Err(error) => error.kind() == ErrorKind::NotFound && self.own_content.is_none(),
+            };
+            if !is_own {
+                return Err(SaveError::OtherDirectory(why));
+            }
+            self.binding.bind_to(present);
+        }
+        let stored = MembersJson { listed: self.file.configured_nodes.clone(), learned };
+        self.file.write(&stored).map_err(SaveError::Failed)?;
+        self.own_content = Some(stored);
+        Ok(())
     }
 }

@@ -122,10 +122,11 @@ fn backup_with_a_pause(cluster: &Cluster, dir: &Path, meanwhile: impl FnOnce()) 
     let node = cluster.nodes[0].peer;
     let (pause, paused) = mpsc::channel();
     let (resume, resumed) = mpsc::channel::<()>();
-    let watched = dir.to_owned();
+    let (watched, before) = (dir.to_owned(), names(dir));
     thread::spawn(move || {
         for near in listener.incoming().flatten() {
-            if names(&watched).iter().any(|name| name.ends_with(".durus")) {
+            if names(&watched).iter().any(|name| name.ends_with(".durus") && !before.contains(name))
+            {
                 let _ = pause.send(());
                 let _ = resumed.recv();
             }
@@ -140,7 +141,8 @@ fn backup_with_a_pause(cluster: &Cluster, dir: &Path, meanwhile: impl FnOnce()) 
             }
         }
     });
-    let line = format!("packmaster ctl backup . --keep 1 --node {relay} --timeout 5m");
+    let path = dir.display();
+    let line = format!("packmaster ctl backup '{path}' --keep 1 --node {relay} --timeout 5m");
     let mut held = Running::start(cluster.shell(&line).current_dir(dir).stdout(Stdio::null()));
     cluster.wait_for("the end of the copy", |_| paused.try_recv().ok());
     meanwhile();
@@ -163,6 +165,25 @@ fn a_backup_that_is_gone_before_its_rotation_succeeds_only_if_a_later_one_has_re
     let dir = directory(&cluster, "emptied");
     let remove = || fs::remove_file(dir.join(&names(&dir)[0])).unwrap();
     assert_eq!(backup_with_a_pause(&cluster, &dir, remove), Some(1));
+    cluster.finish();
+}
+
+#[test]
+fn nothing_is_removed_from_a_directory_that_appears_after_the_copy() {
+    let cluster = Builder::default().nodes(1).start();
+    let (dir, other) = (directory(&cluster, "backups"), directory(&cluster, "other"));
+    commit(&cluster, 1, 10);
+    backup(&cluster, &dir, "");
+    commit(&cluster, 1, 10);
+    let replace = || {
+        for name in names(&dir) {
+            fs::copy(dir.join(&name), other.join(&name)).unwrap();
+        }
+        fs::rename(&dir, cluster.dir().join("away")).unwrap();
+        fs::rename(&other, &dir).unwrap();
+    };
+    assert_eq!(backup_with_a_pause(&cluster, &dir, replace), Some(1));
+    assert_eq!(names(&dir).len(), 2);
     cluster.finish();
 }
 

@@ -33,6 +33,7 @@ use packmaster_core::storage::view::ReadOnlyFileAdapter;
 use packmaster_core::storage::{Disk, DiskError};
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{BackupNoted, NoteBackup, NoteRefusedBackup};
+use packmaster_server::archive::DirectoryBinding;
 use packmaster_server::config::OutputFormat;
 use packmaster_server::disk::HashBehind;
 use packmaster_server::disk::posix::PosixDisk;
@@ -224,6 +225,8 @@ fn back_up_to_directory(
         }
         PartialBackupFile::create_with_dated_name(dir, origin, BackupFreshness::from_plan(plan))
     })?;
+    // The rename succeeds only in the directory that has the new backup.
+    let binding = DirectoryBinding::new(dir);
     let file = part.sync_and_rename()?;
     let mut answer = backup_output(&file.to_string_lossy(), &copied);
     answer.add_file_list("cleared", "removed unfinished files", &cleared);
@@ -252,8 +255,9 @@ fn back_up_to_directory(
         return Ok(answer);
     }
     let lineage = LineageChecker::new(transfer.shared_source(), &copied.plan, &noted.restores);
-    let rotated = rotation::remove_obsolete_backups(dir, &before, &file, keep, &lineage);
+    let rotated = rotation::remove_obsolete_backups(&binding, &before, &file, keep, &lineage);
     if rotated.is_err()
+        && binding.check().is_ok()
         && let Some(later) = rotation::find_replacing_backup(dir, &file, &copied)
     {
         answer.text += &format!("\na later backup has already replaced it: {later}");

@@ -230,7 +230,12 @@ impl Archiver {
                  archive; the old timeline is kept",
             ).to_string(),
             WriteError::OtherDatabase(_) => "The replica was not archived.".to_owned(),
-            WriteError::Missing(_) | WriteError::Failed(_) => {
+            WriteError::Missing(_) => {
+                "Nothing is written or removed there until the archive is back: mount it. To use the directory that \
+                 is there now, restart this command."
+                    .to_owned()
+            }
+            WriteError::Failed(_) => {
                 "The archive lacks the newest commits; the next update adds them.".to_owned()
             }
         };

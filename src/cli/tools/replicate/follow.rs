@@ -15,13 +15,16 @@ use packmaster_core::replica::{
 };
 use packmaster_server::errln;
 use packmaster_server::runtime::backoff::Backoff;
+use packmaster_server::system::parent;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::{flag, low_level};
 
 use super::archiving::{Archiver, ArchiverHandle};
+use super::destination::Destination;
 use super::lag::SharedLagMetrics;
 use super::once::refuse_to_rebase_onto_obsolete;
 use super::report::print_round;
+use super::source_directory::SourceDirectory;
 use super::waiting::ArchiverWakeReason;
 use super::{Args, Failure, connect_to_source, source_cluster_addresses};
 use crate::tools::archive::UpToDateAt;
@@ -45,6 +48,10 @@ const STOP_WITHIN: Duration = Duration::from_secs(2);
 struct ReplicaUpdateLoop {
     args: Args,
     replica: Replica,
+    destination: Destination,
+    /// Why nothing is written, while the replica's directory is not at its path.
+    suspension_reason: Option<String>,
+    source_directory: SourceDirectory,
     archiver_handle: Option<ArchiverHandle>,
     lag_metrics: SharedLagMetrics,
     stop_requested: Arc<AtomicBool>,
@@ -65,7 +72,12 @@ enum ScrubState {
     Reading { started_at: Instant, last_step_at: Instant },
 }
 
-pub(super) fn run(args: Args, replica: Replica, archiver: Option<Archiver>) -> Result<(), Failure> {
+pub(super) fn run(
+    args: Args,
+    replica: Replica,
+    destination: Destination,
+    archiver: Option<Archiver>,
+) -> Result<(), Failure> {
     let refused = |why: &dyn std::fmt::Display| ReplicaError::Refused(why.to_string());
     let lag = SharedLagMetrics::default();
     if let Some(address) = &args.http {
@@ -75,8 +87,11 @@ pub(super) fn run(args: Args, replica: Replica, archiver: Option<Archiver>) -> R
     let archive = archiver.as_ref().map(Archiver::handle_for_replica);
     let writer = archiver.map(|archiver| archiver.spawn(args.archive_every, lag.clone()));
     let mut follower = ReplicaUpdateLoop {
+        source_directory: SourceDirectory::new(&args),
         args,
         replica,
+        destination,
+        suspension_reason: None,
         archiver_handle: archive.clone(),
         lag_metrics: lag,
         stop_requested: stops.clone(),
@@ -89,7 +104,7 @@ pub(super) fn run(args: Args, replica: Replica, archiver: Option<Archiver>) -> R
         scrub_state: ScrubState::Resting { until: Instant::now() + SCRUB_PAUSE_MIN },
     };
     let (end, ended) = channel();
-    std::thread::spawn(move || end.send((follower.follow(), follower.replica)).is_ok());
+    std::thread::spawn(move || end.send((follower.follow(), follower)).is_ok());
     let ended = loop {
         let is_stopping = stops.load(Ordering::SeqCst);
         match ended.recv_timeout(if is_stopping { STOP_WITHIN } else { ROUND_INTERVAL_MIN }) {
@@ -107,9 +122,8 @@ pub(super) fn run(args: Args, replica: Replica, archiver: Option<Archiver>) -> R
     }
     let archived =
         writer.map_or(Ok(()), |writer| writer.join().expect("the writer does not panic"));
-    if let Some((followed, mut replica)) = ended {
-        archive.iter().for_each(|archive| archive.note_progress_in_replica(&mut replica));
-        followed.and(replica.keep_note().map_err(ReplicaError::from))?;
+    if let Some((followed, mut follower)) = ended {
+        followed.and(follower.save_position())?;
     }
     archived?;
     // The exit status says that the command was stopped, not that the replica is current.
@@ -140,21 +154,67 @@ impl ReplicaUpdateLoop {
             self.offer_replica_to_archiver();
         }
         while !self.is_stop_requested() {
+            if !self.ensure_own_directory() {
+                self.sleep_unless_stopped(SOURCE_POLL_INTERVAL_MAX);
+                continue;
+            }
             match self.update_scrub_and_wait() {
+                Err(_) if self.destination.is_displaced() => {}
                 Err(ReplicaError::Source(SourceError::Lost(why))) => {
                     self.note_loss_and_back_off(&why)
                 }
                 ended => ended?,
             }
             if self.last_position_save_time.elapsed() >= SAVE_POSITION_INTERVAL {
-                if let Some(archive) = &self.archiver_handle {
-                    archive.note_progress_in_replica(&mut self.replica);
-                }
-                self.replica.keep_note()?;
-                self.last_position_save_time = Instant::now();
+                self.save_position()?;
             }
         }
         Ok(())
+    }
+
+    fn save_position(&mut self) -> Result<(), ReplicaError> {
+        if let Some(archive) = &self.archiver_handle {
+            archive.note_progress_in_replica(&mut self.replica);
+        }
+        self.last_position_save_time = Instant::now();
+        match self.replica.keep_note() {
+            // An older note only makes the next run read more.
+            Err(_) if self.destination.is_displaced() => Ok(()),
+            kept => Ok(kept?),
+        }
+    }
+
+    /// Returns whether the replica's directory is at its path, and reports each change of that.
+    fn ensure_own_directory(&mut self) -> bool {
+        let mut reason = None;
+        if self.destination.is_displaced() {
+            let rebound = self.destination.rebind(|| match &self.source {
+                Some(source) => Ok(source.clone()),
+                None => Ok(self.source.insert(connect_to_source(&self.args)?).clone()),
+            });
+            reason = rebound.err().map(|why| why.to_string());
+            self.disconnect_unless_cluster();
+        }
+        self.lag_metrics.set_suspended(reason.is_some());
+        if reason != self.suspension_reason {
+            let dir = parent(&self.args.dest).display();
+            match &reason {
+                Some(why) => errln!(
+                    "packmaster replicate: suspended until the replica's directory {dir} is back: {why}. Mount it, \
+                     or restart this command to use what is there now"
+                ),
+                None => errln!("packmaster replicate: the replica is in {dir} again; continuing"),
+            }
+        }
+        self.suspension_reason = reason;
+        self.suspension_reason.is_none()
+    }
+
+    fn sleep_unless_stopped(&self, pause: Duration) {
+        let until = Instant::now() + pause;
+        while !self.is_stop_requested() && Instant::now() < until {
+            sleep(ROUND_INTERVAL_MIN);
+        }
     }
 
     fn offer_replica_to_archiver(&self) {
@@ -174,7 +234,8 @@ impl ReplicaUpdateLoop {
                 self.source.insert(source).clone()
             }
         };
-        let round = self.replica.round(&source);
+        let round = self.source_directory.guard(|| self.replica.round(&source));
+        self.destination.remember(&self.replica);
         if let Some(remark) = self.replica.take_remark() {
             errln!("packmaster replicate: {remark}");
         }
@@ -253,10 +314,7 @@ impl ReplicaUpdateLoop {
         self.disconnect_unless_cluster();
         let retry = self.reconnect_backoff.unwrap_or(RECONNECT_BACKOFF);
         self.reconnect_backoff = Some(retry.doubled());
-        let until = Instant::now() + retry.pause;
-        while !self.is_stop_requested() && Instant::now() < until {
-            sleep(ROUND_INTERVAL_MIN);
-        }
+        self.sleep_unless_stopped(retry.pause);
     }
 
     /// Drops the source, unless it is a cluster: that source reconnects by itself, and remembers the members.

@@ -22,6 +22,7 @@ pub struct SharedLagMetrics(Arc<Mutex<ReplicaLagMetrics>>);
 struct ReplicaLagMetrics {
     last_in_sync_time: Option<Instant>,
     is_source_usable: bool,
+    is_suspended: bool,
     replica_file_bytes: u64,
     newest_seq_and_time_us: Option<(u64, u64)>,
     appended_transaction_count: u64,
@@ -52,6 +53,10 @@ impl SharedLagMetrics {
 
     pub fn record_source_lost(&self) {
         lock(&self.0).is_source_usable = false;
+    }
+
+    pub fn set_suspended(&self, is_suspended: bool) {
+        lock(&self.0).is_suspended = is_suspended;
     }
 
     /// Adds the metrics of an archive that is updated at this interval.
@@ -106,6 +111,7 @@ impl SharedLagMetrics {
         let mut out = Exposition::default();
         metrics! { out;
             "replica_source_up", "1 if the source answers, and a majority confirms it" => state.is_source_usable;
+            "replica_suspended", "1 while the replica's directory is not at its path" => state.is_suspended;
             "replica_lag_seconds", "Seconds since the replica had everything that the source had"
                 => state.last_in_sync_time.map(|at| at.elapsed().as_secs_f64());
             "replica_bytes", "Bytes of the replica" => state.replica_file_bytes;

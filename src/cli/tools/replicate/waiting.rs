@@ -67,11 +67,16 @@ pub enum NextUpload {
 
 impl RetiredFile {
     fn remove_hard_link(&mut self) {
-        if let Some(link) = self.link.take() {
+        if let Some(link) = self.link.take().filter(|link| has_name(&self.open_file, link)) {
             // If the link stays, the next run finds that the archive does not need the file.
             let _ = fs::remove_file(link);
         }
     }
+}
+
+/// Whether `path`, which is in the replica's directory, leads to this file. Another directory may be in its place.
+fn has_name(open_file: &ReplicaFile, path: &Path) -> bool {
+    split_dir_and_name(path).is_ok_and(|(_, name)| open_file.file.is_named(name).unwrap_or(false))
 }
 
 impl ArchiveQueue {
@@ -117,7 +122,9 @@ impl ArchiveQueue {
         state.last_queue_number += 1;
         let queue_number = state.last_queue_number;
         let link = with_suffix(&self.0.replica_path, &format!(".unarchived-{queue_number}"));
-        let link = fs::hard_link(&self.0.replica_path, &link).ok().map(|()| link);
+        let is_linked = has_name(&open_file, &self.0.replica_path)
+            && fs::hard_link(&self.0.replica_path, &link).is_ok();
+        let link = is_linked.then_some(link);
         state.replaced_files.push_back(RetiredFile { queue_number, open_file, link });
         state.current_file_request = None;
     }

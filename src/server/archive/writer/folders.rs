@@ -8,6 +8,7 @@ use crate::archive::folder::Folder;
 use crate::archive::names::{FolderName, HEAD_OBJECT, NEXT, Piece};
 use crate::archive::object::{self, FolderHead, NextFolder, PieceSummary};
 use crate::archive::place::FormerRetention;
+use crate::archive::proof::ArchiveProof;
 use crate::archive::survey::ArchiveListing;
 use crate::archive::upload::{self, Upload};
 use crate::archive::words;
@@ -20,8 +21,9 @@ impl Writer {
         update: &ArchiveUpdateRequest,
         idle_us: u64,
     ) -> Result<WriteOutcome, WriteError> {
-        self.may_prune = true;
         let folder = listing.folders.last_mut().expect("the file continues this folder");
+        self.proof = Some(ArchiveProof::new(&self.bound_store, folder, &folder.name));
+        self.store.remove_abandoned_parts();
         let fault = folder.why_incomplete();
         let summary =
             self.initial_upload_summary(folder.summary(), folder.last_known_piece().1, update);
@@ -64,7 +66,8 @@ impl Writer {
     ) -> Result<WriteOutcome, WriteError> {
         let before = listing.folders.last();
         // An empty place proves nothing: another database's archive may be mounted there later.
-        self.may_prune = before.is_some();
+        self.proof = before.map(|before| ArchiveProof::new(&self.bound_store, before, &name));
+        self.store.remove_abandoned_parts();
         let is_rollback = before.is_some_and(|before| before.name.timeline != name.timeline);
         let earlier = before.map(|before| before.last_known_piece().1.clone()).unwrap_or_default();
         let inherited = if is_rollback { PieceSummary::default() } else { earlier.clone() };
@@ -186,7 +189,8 @@ impl Writer {
             Some(ArchivedPiece { replica_copy_number: update.replica.copy, folder, piece });
         self.is_last_file_compared = true;
         self.diverged_folder = None;
-        self.may_prune = true;
+        self.proof = Some(ArchiveProof::new(&self.bound_store, newest, &newest.name));
+        self.bound_store.record_as_own();
         self.cached_listing = Some(listing);
         Ok(())
     }

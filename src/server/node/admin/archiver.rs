@@ -23,8 +23,8 @@ use packmaster_core::control::{ARCHIVE_URL, Settings};
 use packmaster_core::delays::ARCHIVE_FAILED_MS;
 use packmaster_core::disk_space;
 use packmaster_core::replica::{ReplicaError, ReplicaFile};
-use packmaster_core::storage::Disk;
 use packmaster_core::storage::task::CURRENT;
+use packmaster_core::storage::{Disk, DiskError};
 use packmaster_core::types::{Generation, Seq};
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{ArchiveOrders, ArchiveTurn, ClusterTime};
@@ -41,10 +41,9 @@ use self::stored::ArchiveReportFile;
 use super::admin_gateway::AdminGateway;
 use super::files::{CommittedDataFiles, CoreClient, DataFile};
 use crate::archive::{
-    self, ArchiveEncryptionKeys, ArchiveHealthTracker, ArchiveUpdateRequest, FolderName, Store,
-    UpToDateAt, WriteError, WriteOutcome, Writer, WriterPlace,
+    self, ArchiveEncryptionKeys, ArchiveHealthTracker, ArchiveProof, ArchiveUpdateRequest,
+    FolderName, Store, UpToDateAt, WriteError, WriteOutcome, Writer, WriterPlace,
 };
-use crate::bound_fs;
 use crate::config::Config;
 use crate::disk::last::LastTransaction;
 use crate::enrolment::home::EnrolmentDirectory;
@@ -107,9 +106,12 @@ struct ArchiverAssignment {
     /// An update has changed more than the end of the newest folder, or has seen such a change.
     needs_relisting: AtomicBool,
     /// A pack has ended on a small disk. The nodes keep the older file until the next update, and may need its space.
+    /// Or another directory is at the archive's path, and only an update can tell whose it is.
     needs_immediate_upload: AtomicBool,
     /// An update has succeeded in this term.
     has_uploaded: AtomicBool,
+    /// `Writer::proof` after the last update. The upkeep works only in that archive.
+    proof: Mutex<Option<ArchiveProof>>,
     prune_state: PruneState,
     chase: ArchiveChase,
 }
@@ -172,12 +174,16 @@ fn follow_orders_from_core(core: &CoreClient, node: &OwnNode, log: &Logger) {
         if orders.backup_wall_us > backup_wall_us {
             backup_wall_us = orders.backup_wall_us;
             // A failed write is tolerable: the other nodes also remember the time of the backup.
-            let _ = bound_fs::write(&backup_file, format!("{backup_wall_us}\n"));
+            let _ = overwrite(
+                &*core.disk,
+                LAST_BACKUP_TIME_FILE,
+                format!("{backup_wall_us}\n").as_bytes(),
+            );
         }
         // The disk may be full, so a failed write is repeated in the next turn.
         if let Some(refused) = orders.refused_backup.take()
             && refused_backup.as_ref() != Some(&refused)
-            && bound_fs::write(&refusal_file, refused.encode_to_vec()).is_ok()
+            && overwrite(&*core.disk, REFUSED_BACKUP_FILE, &refused.encode_to_vec()).is_ok()
         {
             refused_backup = Some(refused);
         }
@@ -221,6 +227,11 @@ fn follow_orders_from_core(core: &CoreClient, node: &OwnNode, log: &Logger) {
     term.inspect(|term| term.has_ended.store(true, Ordering::Relaxed));
 }
 
+/// Writes a small file through the node's disk, which stays in the node's own directory.
+fn overwrite(disk: &dyn Disk, name: &str, bytes: &[u8]) -> Result<(), DiskError> {
+    disk.create(name)?.write_at(0, bytes)
+}
+
 fn read_backup_time_us(file: &Path) -> Option<u64> {
     std::fs::read_to_string(file).ok()?.trim().parse().ok()
 }
@@ -252,6 +263,7 @@ impl ArchiverAssignment {
             needs_relisting: AtomicBool::new(true),
             needs_immediate_upload: AtomicBool::new(false),
             has_uploaded: AtomicBool::new(false),
+            proof: Mutex::new(None),
             prune_state,
             chase: ArchiveChase::default(),
         });
@@ -339,7 +351,7 @@ impl ArchiverAssignment {
             let began = Instant::now();
             let opened = match &mut uploads {
                 _ if let Err(why) = self.node.copy_guard.check_may_use_archive() => {
-                    self.prune_state.set_allowed(false);
+                    *lock(&self.proof) = None;
                     Err(why)
                 }
                 Some(uploads) => Ok(uploads),
@@ -348,7 +360,7 @@ impl ArchiverAssignment {
             let updated = opened.and_then(|uploads| {
                 let updated = uploads.upload_new_commits(&self);
                 let may_prune = uploads.writer.may_prune();
-                self.prune_state.set_allowed(may_prune);
+                *lock(&self.proof) = uploads.writer.proof();
                 if may_prune {
                     self.health.clear_directory_missing();
                 }
@@ -517,7 +529,7 @@ impl ArchiveUploader {
             Err(error) => return Err(error.into()),
         }
         if std::mem::take(&mut self.writer.may_take_over_archive) {
-            bound_fs::remove_file(&term.node.directory.join(TAKEOVER_MARKER_FILE))?;
+            term.core.disk.remove(TAKEOVER_MARKER_FILE)?;
         }
         Ok(true)
     }

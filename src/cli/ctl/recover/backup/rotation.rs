@@ -9,6 +9,7 @@ use std::path::Path;
 
 use packmaster_core::replica::{Origin, note_name};
 use packmaster_proto::admin::BackupNoted;
+use packmaster_server::archive::DirectoryBinding;
 use packmaster_server::system::wall_us;
 
 use super::lineage::{Backup, LineageChecker};
@@ -116,13 +117,18 @@ pub(super) fn find_replacing_backup(
 }
 
 /// Removes the backups listed in `before` that `keep` does not retain. `new` always stays, and must be durable.
+/// Nothing is removed from another directory than the bound one, since that may lack `new`.
 pub(super) fn remove_obsolete_backups(
-    dir: &Path,
+    binding: &DirectoryBinding,
     before: &[String],
     new: &Path,
     keep: Retention,
     lineage: &LineageChecker<'_>,
 ) -> Result<RotationResult, String> {
+    let dir = binding.path();
+    let check_directory =
+        || binding.check().map_err(|why| format!("{why}, so nothing was removed there"));
+    check_directory()?;
     let new = Backup::open(new).ok_or("it cannot be read again, so no older backup was removed")?;
     let mut rotated = RotationResult::default();
     let mut own = Vec::new();
@@ -165,6 +171,7 @@ pub(super) fn remove_obsolete_backups(
     let days = Vec::from_iter(newest_first.map(|backup| date_in_name(&backup.name)));
     let oldest_first = own.into_iter().zip(keep.select_kept_backups(&days).into_iter().rev());
     for (Backup { name, .. }, _) in oldest_first.filter(|(_, is_kept)| !is_kept) {
+        check_directory()?;
         match fs::remove_file(dir.join(&name)) {
             Ok(()) => rotated.removed_backups.push(name),
             // A concurrent backup has removed it first.

@@ -10,7 +10,9 @@ use std::time::{Duration, Instant};
 use slog::{info, warn};
 
 use super::ArchiverAssignment;
-use crate::archive::{self, FormerRetention, InspectedListing, Store, words};
+use crate::archive::{
+    self, ArchiveProof, BoundStore, FormerRetention, InspectedListing, Store, words,
+};
 use crate::system::lock;
 
 /// Old folders are removed at most this often.
@@ -21,8 +23,6 @@ const FAILED_PRUNE_RETRY_PAUSE: Duration = Duration::from_secs(86_400);
 /// What the threads of one term share about pruning.
 #[derive(Default)]
 pub(super) struct PruneState {
-    /// `Writer::may_prune` after the last update.
-    is_allowed: AtomicBool,
     is_running: AtomicBool,
     last_attempt: Mutex<Option<PruneAttempt>>,
 }
@@ -34,10 +34,6 @@ struct PruneAttempt {
 }
 
 impl PruneState {
-    pub fn set_allowed(&self, is_allowed: bool) {
-        self.is_allowed.store(is_allowed, Ordering::Relaxed);
-    }
-
     pub fn is_running(&self) -> bool {
         self.is_running.load(Ordering::Relaxed)
     }
@@ -52,6 +48,7 @@ impl PruneState {
 /// The part of the upkeep that prunes.
 pub(super) struct Pruner<'a> {
     assignment: &'a ArchiverAssignment,
+    bound_store: &'a BoundStore,
     has_listed_archive: bool,
     /// `InspectedListing::next_prunable_time_us` of the last review.
     next_prunable_time_us: Option<u64>,
@@ -61,9 +58,10 @@ pub(super) struct Pruner<'a> {
 }
 
 impl<'a> Pruner<'a> {
-    pub fn new(assignment: &'a ArchiverAssignment) -> Pruner<'a> {
+    pub fn new(assignment: &'a ArchiverAssignment, bound_store: &'a BoundStore) -> Pruner<'a> {
         Pruner {
             assignment,
+            bound_store,
             has_listed_archive: false,
             next_prunable_time_us: None,
             former_retention: None,
@@ -90,9 +88,9 @@ impl<'a> Pruner<'a> {
     }
 
     /// Removes old folders if that is due. Returns whether it has tried.
-    pub fn prune_if_due(&mut self, store: &Arc<dyn Store>) -> bool {
+    pub fn prune_if_due(&mut self, store: &Arc<dyn Store>, proof: &ArchiveProof) -> bool {
         let term = self.assignment;
-        if !self.has_listed_archive || !term.prune_state.is_allowed.load(Ordering::Relaxed) {
+        if !self.has_listed_archive {
             return false;
         }
         let time = term.cluster_time_now();
@@ -112,6 +110,12 @@ impl<'a> Pruner<'a> {
             return false;
         }
         self.has_logged_clock_wait = false;
+        if proof.holds_in(store) != Ok(true) {
+            // The next update finds out what is there, and reports it.
+            lock(&term.proof).take_if(|newest| newest == proof);
+            term.needs_store_check.store(true, Ordering::Relaxed);
+            return false;
+        }
         self.prune(store, time.ages_wall_us.saturating_sub(self.keep_us()));
         true
     }
@@ -146,8 +150,9 @@ impl<'a> Pruner<'a> {
                     "folders" => folders, "begins_with" => words::point(*first));
             }
             Ok(None) => {}
-            // The next archiver continues.
+            // The next archiver continues, or this one when its archive is back.
             Err(_) if term.has_ended.load(Ordering::Relaxed) => return,
+            Err(_) if self.bound_store.is_displaced() => return,
             Err(error) => {
                 warn!(term.log, "old folders of the archive are not removed"; "why" => %error);
             }

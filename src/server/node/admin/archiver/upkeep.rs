@@ -1,4 +1,6 @@
 //! Lists the archive, reads it back (`scrub.*`), and starts the `pruning`.
+//!
+//! All of that happens only in the archive that the writer has last proved to be this cluster's.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -10,7 +12,7 @@ use slog::warn;
 
 use super::pruning::Pruner;
 use super::{ArchiverAssignment, IDLE_S3_CHECK_INTERVAL};
-use crate::archive::{ArchiveEncryptionKeys, Store};
+use crate::archive::{ArchiveEncryptionKeys, ArchiveProof, BoundStore, Store};
 use crate::system::lock;
 
 const MAINTENANCE_STEP_INTERVAL: Duration = Duration::from_millis(500);
@@ -22,6 +24,8 @@ const LISTING_INTERVAL_AFTER_FAULT: Duration = Duration::from_secs(600);
 struct ArchiveMaintenance<'a> {
     assignment: &'a ArchiverAssignment,
     store: Arc<dyn Store>,
+    /// The store below `store`.
+    bound_store: &'a BoundStore,
     pruner: Pruner<'a>,
     oldest_object_path: Option<(String, String)>,
     last_listing_time: Instant,
@@ -34,10 +38,13 @@ struct ArchiveMaintenance<'a> {
 
 pub(super) fn run_maintenance_loop(term: &Arc<ArchiverAssignment>, store: Arc<dyn Store>) {
     let now = Instant::now();
+    let bound_store = BoundStore::new(store);
+    let store = bound_store.clone();
     let mut upkeep = ArchiveMaintenance {
         assignment: term,
         store: Arc::new(PacedStore { store, assignment: term.clone(), next_read_time: now.into() }),
-        pruner: Pruner::new(term),
+        bound_store: &bound_store,
+        pruner: Pruner::new(term, &bound_store),
         oldest_object_path: None,
         last_listing_time: now,
         last_probe_time: now,
@@ -45,9 +52,13 @@ pub(super) fn run_maintenance_loop(term: &Arc<ArchiverAssignment>, store: Arc<dy
         verification_error: None,
     };
     while term.sleep_unless_ended(Instant::now() + MAINTENANCE_STEP_INTERVAL) {
-        // While the archive is missing, whatever is in its place is left alone.
-        if term.health.current_report().missing.is_empty() {
-            upkeep.run_due_maintenance();
+        let Some(proof) = lock(&term.proof).clone() else { continue };
+        proof.bind(&bound_store);
+        if bound_store.is_displaced() {
+            term.needs_relisting.store(true, Ordering::Relaxed);
+            term.needs_immediate_upload.store(true, Ordering::Relaxed);
+        } else {
+            upkeep.run_due_maintenance(&proof);
         }
     }
 }
@@ -59,10 +70,10 @@ impl ArchiveMaintenance<'_> {
         has_damage || !report.incomplete.is_empty() || !report.read_error.is_empty()
     }
 
-    fn run_due_maintenance(&mut self) {
+    fn run_due_maintenance(&mut self, proof: &ArchiveProof) {
         let term = self.assignment;
         let every_us = term.settings.scrub_every_ms * 1000;
-        let has_pruned = self.pruner.prune_if_due(&self.store);
+        let has_pruned = self.pruner.prune_if_due(&self.store, proof);
         let has_changed = term.needs_relisting.swap(false, Ordering::Relaxed) || has_pruned;
         // A verification may take hours, and must not delay the pruning of a store that is full.
         let may_verify =
@@ -78,6 +89,11 @@ impl ArchiveMaintenance<'_> {
         }
         let failure = self.list_and_verify(verifies).err().map(|error| error.to_string());
         if term.has_ended.load(Ordering::Relaxed) {
+            return;
+        }
+        // A failure then says nothing about the archive, which is listed again when it is back.
+        if self.bound_store.is_displaced() {
+            self.verification_error = None;
             return;
         }
         let failure = failure.or(self.verification_error.clone());
