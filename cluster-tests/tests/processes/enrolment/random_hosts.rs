@@ -1,5 +1,10 @@
 //! On a host whose sites are copied, moved and put into containers at random, no command reads or changes another
 //! database than the one that its place or its arguments name.
+//!
+//! In `disks`, other directories appear at the path of a node, and no acknowledged commit may be lost.
+
+mod disks;
+mod orders;
 
 use cluster_tests::disks::{FileSystem, SmallDisk};
 use cluster_tests::{seed, stock};
