@@ -145,6 +145,9 @@ pub(crate) fn describe(entry: &Entry) -> String {
     let (title, path) = (printable(&home.title()), quoted(&home.path().to_string_lossy()));
     let unit = SystemdUnit::find_for_directory(home);
     let is_running = entry.socket.is_some() || process::find_pid_using(home).is_some();
+    if let Some(warning) = last_copy_warning(home) {
+        return warning;
+    }
     let standing = match DirectoryKind::of(home) {
         DirectoryKind::Enrolled(standing) => standing,
         // Only root can look into the directory of a service.
@@ -205,6 +208,18 @@ pub(crate) fn describe(entry: &Entry) -> String {
         _ if StatusKind::of(&reason) == CannotStart => format!("The service of {title} {reason}"),
         _ => format!("{title} does not run. To start it: {start}"),
     }
+}
+
+/// For a node whose directory was removed, and that cannot create it again because another one has its path.
+fn last_copy_warning(home: &EnrolmentDirectory) -> Option<String> {
+    process::started_at_path_of(home).find_map(|listener| {
+        let status = ask(&listener.address, STATUS_TIMEOUT)?.status;
+        let why = status.own_node()?.files.nameless.as_ref()?;
+        Some(printable(&format!(
+            "{} still runs, and has its data file only in its process. Do not stop it: {why}",
+            status.answered_by
+        )))
+    })
 }
 
 pub(crate) fn start_command(home: &EnrolmentDirectory) -> String {

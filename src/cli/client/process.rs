@@ -103,6 +103,15 @@ pub(crate) fn directory_of(pid: Pid) -> Option<EnrolmentDirectory> {
     (is_enrolled && config.file_name() == home.configuration().file_name()).then_some(home)
 }
 
+/// The nodes that were started at the path of `home`, and run in another directory than the one that is there now.
+pub(super) fn started_at_path_of(home: &EnrolmentDirectory) -> impl Iterator<Item = Listener> {
+    let nodes = listeners().filter(|(role, _)| *role == Role::Node).map(|(_, listener)| listener);
+    nodes.filter(|listener| {
+        let hint = listener.pid.and_then(directory_of);
+        hint.is_some_and(|hint| hint.path() == home.path()) && !listener.has_mark_of(home)
+    })
+}
+
 /// The lock of a data directory, if the process is a node that has one open, and this user may see that.
 fn open_lock(pid: Pid) -> Option<PathBuf> {
     let line = procfs::command_line(pid)?;

@@ -33,6 +33,7 @@ fn a_displaced_node_writes_no_log_ledger_or_marker_into_the_other_directory() {
     }
     assert_eq!(hosts.type_in(0, &get("2972")), "order");
     assert!(node.is_running());
+    hosts.refuses(0, "packmaster status --check", "Do not stop it");
 
     hosts.type_in(0, &format!("kill {pid}"));
     assert_eq!(node.wait_ended().code(), Some(1));
