@@ -1,4 +1,4 @@
-//! For tests and the simulator: a disk or file that forwards every call to another one, unless a hook overrides it.
+//! A disk or file that forwards every call to another one, unless a hook overrides it.
 
 use std::ops::Range;
 use std::sync::Arc;
