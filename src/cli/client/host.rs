@@ -20,6 +20,7 @@ use packmaster_server::enrolment::copy;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::enrolment::kind::{DirectoryKind, End, Standing};
 use packmaster_server::enrolment::markers::original_behind_link;
+use packmaster_server::enrolment::records::Records;
 use packmaster_server::runtime::systemd::StatusKind::{self, CannotStart, Running};
 use packmaster_server::system::is_same_file;
 
@@ -183,6 +184,11 @@ pub(crate) fn describe(entry: &Entry) -> String {
             return format!("{path} has only the certificate of {title}: repeat its `join`");
         }
     };
+    if let Some(former) = Records::read(home).former_place.filter(|_| !is_running)
+        && let DirectoryKind::Unmounted(disk) = DirectoryKind::of(&former)
+    {
+        return format!("{path} has the files of {title}, but {}", disk.notice(former.path()));
+    }
     if let Some(original) = originals_of(home).first() {
         let state = if is_running { "runs" } else { "does not run" };
         return format!("{}, and {state}", copy::notice(home, original));
