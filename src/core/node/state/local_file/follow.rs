@@ -5,6 +5,9 @@
 //! Nothing here is paced by a clock. While the file lacks more than `core_bytes_max`, a job re-chains it in passes
 //! (`pack::rechain`). The core takes over for the rest, and hands back when it falls behind, as after a long
 //! transaction. So a step never re-chains more than `core_bytes_max`, and no more waits for the disk ahead of a commit.
+//!
+//! The file gets only what is durable in the current one. So after a power failure the current file has all its
+//! transactions, which is what makes it a leftover (`policy::leftovers`).
 
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
@@ -82,6 +85,10 @@ impl NextGenerationFile {
     }
 
     getters!(copy generation: Generation, base_hash: Chain, is_reported_ready: bool, is_stuck: bool);
+
+    pub fn name(&self) -> &str {
+        &self.name
+    }
 
     pub fn is_built_locally(&self) -> bool {
         self.removed_oids.is_some()
@@ -201,7 +208,7 @@ pub fn next_keeps_up(cx: &Context) -> bool {
 pub fn rechain_due_us(cx: &Context) -> Option<u64> {
     let next =
         cx.file.next_file.as_ref().filter(|next| next.is_reported_ready && !next.is_stuck)?;
-    let bytes = missing_bytes(&cx.file.shelf, next.shelf()?, cx.file.tip().seq);
+    let bytes = missing_bytes(&cx.file.shelf, next.shelf()?, cx.file.durable.seq);
     let is_ready = cx.control.pack().is_some_and(|pack| pack.ready.contains(&cx.setup.id));
     let collects = (1..cx.setup.follow_bytes).contains(&bytes) && is_ready && !is_file_frozen(cx);
     collects.then_some(next.last_rechain_time.mono_us + RECHAIN_SYNC_EVERY_US)
@@ -246,10 +253,12 @@ fn rechain_on_core(bytes_max: u64, cx: &mut Context) {
     let Some(next) = &mut cx.file.next_file else { return };
     let Holder::Core(shelf) = &mut next.holder else { return };
     let offset = shelf.tip().offset;
+    let durable = cx.file.durable.seq;
+    let bytes_max = bytes_max.min(missing_bytes(&cx.file.shelf, shelf, durable));
     let rechained = rechain_onto(&cx.file.shelf, shelf, bytes_max);
     let tip = shelf.tip();
     next.is_stuck = rechained.is_stuck;
-    next.is_behind &= tip.seq < cx.file.shelf.tip().seq;
+    next.is_behind &= tip.seq < durable;
     // Indexes the file step by step, so that little is left to do at the flip.
     shelf.index_to(cx.file.committed.min(tip.seq));
     if rechained.bytes.is_empty() {

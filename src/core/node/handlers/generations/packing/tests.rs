@@ -150,15 +150,17 @@ fn a_node_that_waits_for_the_others_follows_in_batches_until_it_promises() {
         core.cx.file.next_complete().is_some()
     };
     commit(core.cx.file.shelf_mut(), &[(0, b"not known as ready", &[])]);
+    assert!(!is_complete_at(&mut core, 0), "a power failure could keep it in the next file only");
+    core.cx.file.set_durable(core.cx.file.tip());
     assert!(is_complete_at(&mut core, 0));
     ready_in_a_pack(&mut core, base_hash, [1, 3]);
-    commit(core.cx.file.shelf_mut(), &[(0, b"waits", &[])]);
+    commit_durably(&mut core, b"waits");
     let batch_ms = crate::delays::RECHAIN_SYNC_EVERY_US / 1000;
     assert!(!is_complete_at(&mut core, batch_ms - 1));
     assert!(is_complete_at(&mut core, batch_ms));
-    commit(core.cx.file.shelf_mut(), &[(0, &[7; 4096], &[])]);
+    commit_durably(&mut core, &[7; 4096]);
     assert!(is_complete_at(&mut core, batch_ms), "a full batch");
-    commit(core.cx.file.shelf_mut(), &[(0, b"the last one", &[])]);
+    commit_durably(&mut core, b"the last one");
     assert!(!is_complete_at(&mut core, batch_ms));
     core.role.promise_epoch(Epoch(6), &mut core.cx);
     assert!(core.cx.file.next_complete().is_some());
