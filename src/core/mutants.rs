@@ -484,6 +484,10 @@ mutants! {
     ChaseKeepsToRate: "a job that chases the clients may also move what they add", "packmaster 0.7.0";
     LosingJobStarves: "a job that does not gain on the clients gets normal priority", "design";
     OutrunNodeAwaited: "a pack does not wait for a node that cannot gain on the clients", "packmaster 0.7.0";
+    // Old files beside newer generations.
+    UnaccountedRemoved: "a later generation is removed only if the own file has all of it", "packmaster 0.8.0";
+    UnaccountedReplaced: "a new base replaces a file only if the own file has all of it", "packmaster 0.8.0";
+    StaleLinkFollowed: "a start uses the newest elected file that has been current", "packmaster 0.8.0";
 }
 
 #[cfg(debug_assertions)]

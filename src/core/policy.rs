@@ -9,6 +9,7 @@ pub mod eligible;
 pub mod failed_packs;
 pub mod gain;
 pub mod keep;
+pub(crate) mod leftovers;
 pub mod links;
 pub mod low_space;
 pub mod pack_room;

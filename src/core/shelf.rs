@@ -10,12 +10,14 @@
 //! * `offset_map`, `index`: where the objects are, on disk and in memory, and how much of the file is garbage. The
 //!   index can be saved, so that a file opens without a scan
 //! * `damage`: locates damaged blocks, gets past them, and repairs a file from copies
+//! * `compare`: finds out whether one file has all transactions of another generation's file
 //! * `adopt`: makes a data file out of a plain file of stock Durus
 //!
 //! Nothing here knows of clients, nodes or time. Only `create`, `cut_torn`, `adopt` and `repair` write to a data file.
 //! Appending is left to the caller, which decides when to sync.
 
 mod adopt;
+pub mod compare;
 pub mod damage;
 mod index;
 mod offset_map;

@@ -55,6 +55,7 @@ pub const PROBLEM_KINDS: &[ProblemKind] = &[
     problem_kind("host_shared", Warning, members::find_shared_host),
     problem_kind("link_broken", Warning, peers::find_broken_links),
     problem_kind("file_damaged", Warning, data::find_damaged_files),
+    problem_kind("data_file_set_aside", Warning, data::find_unaccounted_files),
     problem_kind("files_missing", Warning, data::find_unrecreatable_files),
     problem_kind("pack_result_differs", Warning, data::find_differing_pack_results),
     problem_kind("original_file_used", Warning, data::find_imported_file_still_used),

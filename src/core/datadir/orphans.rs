@@ -5,6 +5,18 @@ pub const ORPHANS_DIRECTORY: &str = "orphans/";
 /// Greatest length of a header in bytes.
 pub const HEADER_BYTES_MAX: u32 = 64 << 10;
 
+/// What the name of an orphan contains if it is a whole data file that its node could not account for.
+const UNACCOUNTED: &str = ".durus-unaccounted-";
+
+pub(crate) fn unaccounted_name(data_file: &str, wall_us: u64) -> String {
+    format!("{ORPHANS_DIRECTORY}{}{UNACCOUNTED}{wall_us}", data_file.trim_end_matches(".durus"))
+}
+
+/// Whether this is a whole data file that may have commits which its node lacks (`policy::leftovers`).
+pub fn is_unaccounted(path: &str) -> bool {
+    path.starts_with(ORPHANS_DIRECTORY) && path.contains(UNACCOUNTED)
+}
+
 /// The header of a file with transactions that were cut off.
 pub struct OrphanFileHeader {
     /// Length of the header in bytes.

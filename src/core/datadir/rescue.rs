@@ -187,7 +187,7 @@ fn move_old_cluster_aside(
     me: &RescueNodeConfig,
 ) -> Result<(), RescueError> {
     check_identity(disk, me)?;
-    // A node removes files of later generations than its own, as leftovers of a pack.
+    // The administrator has given up the later generations, so they must not become a problem in the status.
     let own = generation_of(&rescue.file);
     let is_later = |name: &String| *name != rescue.file && generation_of(name) >= own;
     let data_files = disk.list()?.into_iter().filter(|name| generation_of(name).is_some());

@@ -528,7 +528,7 @@ impl Core {
                     self.file_checker.on_checked(looked, cx);
                 }
             }
-            Purpose::Housekeeping => {}
+            Purpose::SetAside | Purpose::Housekeeping => {}
         }
     }
 

@@ -36,7 +36,7 @@
 //! continues with a file that is too short (`storage::lost_end`).
 //!
 //! A file that is damaged in both copies is lost. If only the link is missing, nothing is lost, provided that it is
-//! certain which file it pointed to (`links`).
+//! certain which file it pointed to (`links`). A link that is out of date is corrected (`stale_link`).
 //!
 //! Older programs did not mark disks as born, and made no promise before the first election. On their disks a missing
 //! promise counts as none, as it did for them, and the other nodes know if there was one (`rollback_check`).
@@ -78,6 +78,7 @@ mod data_file;
 mod forked;
 mod links;
 mod put_back;
+mod stale_link;
 mod standing;
 mod votes;
 
@@ -168,12 +169,13 @@ pub fn start_with(
     let (raft_log, mut votes) = votes::open_raft_log(&setup, &log)?;
     let promised = votes::read_promise(&*disk, &mut votes.missing_files)?;
     remove_unfinished_bases(&*disk)?;
+    stale_link::link_newest_used_file(&*disk, &votes, &log)?;
     crate::storage::file_check::remove_unfinished_copies(&*disk, &now.wall_us.to_string())?;
     let OpenedDataFile { mut shelf, commit_checker: checker, reconstructed_tip } =
         open_data_file(&setup, &votes, promised, verified, hashing, now, &log)?;
     rewrite_unsynced_data(&*disk, &shelf, ended, &log)?;
     if setup.timing.pack_gain_bytes_min.is_some() {
-        generations::prepare_at_start(&*disk, &shelf)?;
+        generations::prepare_at_start(&*disk, &shelf, promised)?;
     }
     disk_space::create_or_clear_record(&*disk)?;
     reserve::hold_blocks_of_current(&*disk, &*shelf.file());
@@ -272,7 +274,7 @@ fn assemble_core(
         last_step_cost: StepCostCounters::default(),
         role: Role::None,
         clients: DurusClientHandler::new(&setup, file.shelf()),
-        generations: GenerationHandler::new(&*setup.disk)?,
+        generations: GenerationHandler::new(&*setup.disk, file.shelf())?,
         repair: repair::BlockRepair::default(),
         reconstruction: reconstruct::FileReconstructor::new(set_aside::read(&*setup.disk)?),
         scrub,

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::control::{
-    Elect, FenceCommand, GenerationRecord, Member, PeerMessage, Reason, command,
+    Beat, Elect, FenceCommand, GenerationRecord, Member, PeerMessage, RaftEntry, RaftMessage,
+    Reason, command,
 };
 
 use crate::control::legacy::complete_legacy_command;
@@ -114,6 +115,26 @@ pub(super) fn elect_second(core: &mut Core, epoch: u64, generation: GenerationRe
         ..Elect::default()
     };
     decide(core, command::Kind::Elect(elect));
+}
+
+/// Node 1 hears the others, and applies the first entry of the Raft leader, node 2. Its state is then current.
+pub(super) fn follow_raft_leader(core: &mut Core, now: Now) {
+    const APPEND: u32 = 3;
+    let entries = vec![RaftEntry { term: 1, index: 1, ..RaftEntry::default() }];
+    let append = RaftMessage {
+        msg_type: APPEND,
+        to: 1,
+        from: 2,
+        term: 1,
+        entries,
+        commit: 1,
+        ..Default::default()
+    };
+    let beat = || Kind::Beat(Box::new(Beat { raft_leader: 2, ..Beat::default() }));
+    for (from, kind) in [(2, beat()), (3, beat()), (2, Kind::Raft(append))] {
+        let out = says(core, now, from, kind);
+        carry_out(core, now, out);
+    }
 }
 
 /// The record of this node's generation.

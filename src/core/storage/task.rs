@@ -18,7 +18,7 @@ use super::{
     Disk, DiskError, DiskFile, disk_space, file_check, promise, reserve, synced, waiting_tasks,
     whole,
 };
-use crate::types::{Epoch, Generation};
+use crate::types::{Chain, Epoch, Generation};
 
 const JOINED_WRITE_BYTES_MAX: usize = 1 << 20;
 /// An append of at most this many bytes, such as an epoch start, may use up the reserve. A longer one must leave half
@@ -36,6 +36,40 @@ pub fn generation_of(name: &str) -> Option<Generation> {
     let digits = name.strip_prefix('g')?.strip_suffix(".durus")?;
     let digits = digits.split('-').next().filter(|digits| digits.len() >= 8)?;
     digits.parse().ok().map(Generation)
+}
+
+/// The file name of a generation that was made by a pack.
+pub fn base_file_name(generation: Generation, base_hash: Chain) -> String {
+    format!("g{:08}-{}.durus", generation.0, &base_hash.to_string()[..8])
+}
+
+const BUILDING_PREFIX: &str = "building";
+
+/// The name of the base that this job builds. Each job has its own name, so that a cancelled job cannot interfere with
+/// the next one.
+pub(crate) fn temporary_base_name(job: u64) -> String {
+    format!("{BUILDING_PREFIX}-{job}.durus")
+}
+
+/// Whether this is the name of an unfinished base: one that is being built, or one that a crash has left behind.
+pub(crate) fn is_building(name: &str) -> bool {
+    name.starts_with(BUILDING_PREFIX)
+}
+
+const DISPLACED_PREFIX: &str = "displaced-";
+
+/// The name of a file whose own name a new base has taken, until the node can tell whether it needs that file.
+pub(crate) fn displaced_name(name: &str, wall_us: u64) -> String {
+    format!("{DISPLACED_PREFIX}{wall_us}-{name}")
+}
+
+pub(crate) fn is_displaced(name: &str) -> bool {
+    name_before_displacement(name) != name
+}
+
+pub(crate) fn name_before_displacement(name: &str) -> &str {
+    let parts = name.strip_prefix(DISPLACED_PREFIX).and_then(|rest| rest.split_once('-'));
+    parts.map_or(name, |(_, before)| before)
 }
 
 /// The name of a file that `ctl restore` has sent.
@@ -390,7 +424,12 @@ fn perform_non_append_task(disk: &dyn Disk, task: DiskTask) -> Result<DiskTaskRe
             return whole::retry_if_removed(create).map(DiskTaskResult::Created);
         }
         DiskTask::Rename { from, to } => {
-            reserve::retry_with_reserve(disk, || disk.rename(&from, &to))?;
+            match reserve::retry_with_reserve(disk, || disk.rename(&from, &to)) {
+                // An earlier task or an operator has removed the file, so there is nothing to keep.
+                Err(DiskError::Missing { .. })
+                    if is_displaced(&to) || to.starts_with("orphans/") => {}
+                renamed => renamed?,
+            }
             disk.sync_dir()?;
         }
         DiskTask::Remove { names } => {

@@ -243,7 +243,7 @@ impl World {
             // These only show something.
             [_, "ctl", "history" | "generations" | "top" | "log" | "verify", ..]
             | [_, "ctl", "status", "--watch" | "--all"]
-            | [_, "ctl", "orphans", "list"]
+            | [_, "ctl", "orphans", "list" | "show", ..]
             | ["ls" | "df" | "dmesg" | "vmstat" | "date", ..] => return None,
             _ => not_understood(step),
         };

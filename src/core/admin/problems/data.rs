@@ -10,6 +10,7 @@ use crate::admin::model::NodeStatus;
 use crate::admin::status::claims::{
     has_cut_committed_data, has_proxy_seen_loss, has_recent_local_loss, recent_lost_end,
 };
+use crate::datadir::orphans::ORPHANS_DIRECTORY;
 use crate::next_step::{ctl, quoted, run};
 use crate::types::NodeId;
 
@@ -25,6 +26,32 @@ pub(super) fn find_unrecreatable_files(facts: &Facts<'_>) -> Vec<Finding> {
         let is_missing = node.answering && node.files.failed.is_some();
         is_missing.then(|| "cannot recreate files that were removed".to_owned())
     })
+}
+
+pub(super) fn find_unaccounted_files(facts: &Facts<'_>) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for (Member { name, .. }, beat) in facts.view.fresh_beats() {
+        let report = beat.report();
+        let Some(newest) = report.unaccounted_files.first() else { continue };
+        let files = match report.unaccounted_files.len() {
+            1 => "a data file",
+            _ => "data files",
+        };
+        let text = format!(
+            "{name} has set aside {files} that it cannot account for. Acknowledged commits may be only there, for \
+             example if older files were copied into its data directory."
+        );
+        let data = report.process.as_ref().map_or("DIR", |process| &process.data_dir);
+        let paths = report.unaccounted_files.iter().map(|file| quoted(&format!("{data}/{file}")));
+        let why = format!(
+            "shows what the newest file has, and how to get its data back. After that, end the problem on the host \
+             of {name} with: mv {} OTHER_DIRECTORY",
+            Vec::from_iter(paths).join(" ")
+        );
+        let show = format!("orphans show {}", quoted(newest.trim_start_matches(ORPHANS_DIRECTORY)));
+        findings.push(Finding::new(text, ctl(show, why)).about(name));
+    }
+    findings
 }
 
 pub(super) fn find_differing_pack_results(facts: &Facts<'_>) -> Vec<Finding> {

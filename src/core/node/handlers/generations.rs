@@ -44,6 +44,7 @@ use self::base_fetch::{BaseFetch, BaseFetchInput};
 use self::discarded_base::DiscardedBases;
 use self::fetch_server::FileServer;
 use self::floor_fetch::FloorFetch;
+use self::old_files::OldFiles;
 use self::packing::PackRun;
 use self::rebase::Rebase;
 pub use self::rebase::outdated_file::prepare_at_start;
@@ -57,6 +58,7 @@ use crate::node::state::{
 };
 use crate::pack::JobOutcome;
 use crate::replication::wire::Position;
+use crate::shelf::Shelf;
 use crate::storage::task::DiskTaskResult;
 use crate::storage::{Disk, DiskError};
 use crate::types::NodeId;
@@ -80,8 +82,12 @@ pub struct GenerationHandler {
 }
 
 impl GenerationHandler {
-    pub fn new(disk: &dyn Disk) -> Result<GenerationHandler, DiskError> {
-        let shared = Shared { discarded_bases: DiscardedBases::read(disk)?, ..Shared::default() };
+    pub fn new(disk: &dyn Disk, own: &Shelf) -> Result<GenerationHandler, DiskError> {
+        let shared = Shared {
+            old_files: OldFiles::read(disk, own)?,
+            discarded_bases: DiscardedBases::read(disk)?,
+            ..Shared::default()
+        };
         Ok(GenerationHandler { shared, ..GenerationHandler::default() })
     }
 
@@ -126,7 +132,10 @@ impl GenerationHandler {
         self.poll_tail_fetch(TailFetchInput::Poll, cx);
         self.step_base_fetch(BaseFetchInput::Poll, cx);
         self.pack.end_restore_pause_if_over(&self.shared, cx);
-        if !self.pack.is_getting_restore_base() && self.rebase.poll_pause(&mut self.shared, cx) {
+        if !self.pack.is_getting_restore_base()
+            && !self.shared.old_files.must_own_file_stay(cx)
+            && self.rebase.poll_pause(&mut self.shared, cx)
+        {
             let written_bytes = self.space.new_file_bytes();
             self.rebase.begin_if_outdated(
                 self.floor.is_fetching(),

@@ -2,7 +2,7 @@ use std::sync::Arc;
 
 use super::*;
 use crate::node::state::VotingEligibilityChange;
-use crate::node::testing::{elect_second, first_of_three, own_generation};
+use crate::node::testing::{elect_second, first_of_three, follow_raft_leader, own_generation};
 use crate::node::{Action, Core, Input};
 use crate::pack::BuildBaseJob;
 use crate::shelf::Shelf;
@@ -158,7 +158,7 @@ fn a_reader_is_told_why_its_file_is_gone() {
         core.cx.readers.record_read(Generation(1), at(0));
         // Without a limit, the file would stay for the members that have not reported.
         core.cx.settings.keep_bytes = 1;
-        step(&mut core, now, Input::Tick);
+        follow_raft_leader(&mut core, now);
         let read = ReadFile { file: 1 | STALE_FILE, len: 1000, ..ReadFile::default() };
         let message = AdminRequest { verb: Some(Verb::ReadFile(read)), ..AdminRequest::default() };
         let reply = step(&mut core, now, Input::Admin { request: 71, message }).unwrap();

@@ -3,6 +3,8 @@
 use super::names::{is_building, is_partial};
 use crate::control::State;
 use crate::datadir::rescue;
+use crate::policy::leftovers::{Circumstances, Evidence, Fate, fate_of};
+use crate::shelf::{Shelf, compare};
 use crate::storage::task::{AMNESIAC, CURRENT, RECOVERING, REJOINING, generation_of};
 use crate::storage::{Disk, DiskError};
 use crate::types::{Generation, NodeId};
@@ -19,7 +21,7 @@ enum Loss {
 pub fn least_needed_file(disk: &dyn Disk, id: NodeId) -> Result<Option<String>, DiskError> {
     let names = disk.list()?;
     let current = disk.read_link(CURRENT)?.filter(|name| names.contains(name));
-    let current = current.as_deref().and_then(generation_of);
+    let files = current.as_deref().map(|current| StoppedFiles { disk, current });
     // On a disk that has lost data, an older file may be the only copy of it.
     let has_lost_data =
         names.iter().any(|name| [RECOVERING, AMNESIAC, REJOINING].contains(&name.as_str()));
@@ -29,7 +31,7 @@ pub fn least_needed_file(disk: &dyn Disk, id: NodeId) -> Result<Option<String>, 
         if name.ends_with(".durus") && (is_building(name) || is_partial(name)) {
             return Some(Loss::UnreportedBase);
         }
-        loss_of_generation(generation_of(name)?, current?, state.as_ref()?, id)
+        loss_of_generation(name, current.as_deref()?, state.as_ref()?, id, files.as_ref()?)
     };
     let candidates = names.iter().filter_map(|name| Some((loss(name)?, name)));
     Ok(candidates
@@ -38,19 +40,52 @@ pub fn least_needed_file(disk: &dyn Disk, id: NodeId) -> Result<Option<String>, 
         .map(|(_, name)| name.clone()))
 }
 
+struct StoppedFiles<'a> {
+    disk: &'a dyn Disk,
+    current: &'a str,
+}
+
+impl Evidence for StoppedFiles<'_> {
+    fn is_contained(&self, name: &str) -> bool {
+        let Ok(file) = self.disk.open(name) else { return false };
+        Shelf::open(self.disk, self.current)
+            .is_ok_and(|own| compare::has_all_transactions(&own.shelf, &*file))
+    }
+
+    fn outlasts_own_base(&self, name: &str) -> bool {
+        let outlasts = || {
+            let seal = compare::seal_in(&*self.disk.open(self.current).ok()?)?;
+            Some(compare::last_epoch(&*self.disk.open(name).ok()?)? > seal.meta.epoch)
+        };
+        outlasts() == Some(true)
+    }
+}
+
 /// None if the file must stay.
 fn loss_of_generation(
-    generation: Generation,
-    current: Generation,
+    name: &str,
+    current: &str,
     state: &State,
     id: NodeId,
+    evidence: &dyn Evidence,
 ) -> Option<Loss> {
-    if generation >= current {
-        let is_unelected = generation > current && generation > state.generation()?.number;
-        let is_reported =
-            state.pack().is_some_and(|pack| pack.ready.contains(&id) || !state.is_open());
-        return (is_unelected && !is_reported).then_some(Loss::UnreportedBase);
+    let generation = generation_of(name).filter(|_| name != current)?;
+    let node = Circumstances {
+        state,
+        // The node cannot learn more before it has started.
+        is_state_current: true,
+        own_generation: generation_of(current)?,
+        is_in_sync: false,
+        is_in_pack: state.pack().is_some_and(|pack| pack.ready.contains(&id) || !state.is_open()),
+    };
+    match fate_of(name, &node, evidence) {
+        Fate::Leftover => Some(Loss::UnreportedBase),
+        Fate::Older => loss_of_older(generation, state),
+        Fate::Stays | Fate::SetAside => None,
     }
+}
+
+fn loss_of_older(generation: Generation, state: &State) -> Option<Loss> {
     let source = state.restoring().and_then(|restore| restore.source.as_ref());
     if source.is_some_and(|source| source.generation == generation.0) {
         None
@@ -65,7 +100,10 @@ fn loss_of_generation(
 mod tests {
     use super::*;
     use crate::failover::fixture::ControllerFixture;
+    use crate::pack::{BuildBaseJob, Job};
+    use crate::shelf::testing::commit;
     use crate::storage::mem::MemDisk;
+    use crate::storage::task::FIRST;
 
     #[test]
     fn without_a_raft_log_only_unfinished_bases_go() {
@@ -82,10 +120,16 @@ mod tests {
     }
 
     #[test]
-    fn the_current_file_stays_even_if_the_raft_log_does_not_know_it() {
-        let state = ControllerFixture::new().state;
-        let losses = [1, 2, 3]
-            .map(|number| loss_of_generation(Generation(number), Generation(2), &state, NodeId(1)));
-        assert_eq!(losses, [Some(Loss::OlderGeneration), None, Some(Loss::UnreportedBase)]);
+    fn the_current_file_stays_and_so_does_a_later_one_without_a_proof() {
+        let (disk, state) = (MemDisk::new(), ControllerFixture::new().state);
+        let names = [FIRST, "g00000002-0.durus", "g00000003-0.durus", "g00000003-1.durus"];
+        let current = names[1];
+        let cut = commit(&mut Shelf::create(&disk, current).unwrap(), &[(0, b"root", &[])]);
+        let build = BuildBaseJob::new(current.into(), Generation(3), cut, cut, names[2].into());
+        Job::Build(build).run(&disk).unwrap();
+        commit(&mut Shelf::create(&disk, names[3]).unwrap(), &[(0, b"other data", &[])]);
+        let files = StoppedFiles { disk: &disk, current };
+        let losses = names.map(|name| loss_of_generation(name, current, &state, NodeId(1), &files));
+        assert_eq!(losses, [Some(Loss::OlderGeneration), None, Some(Loss::UnreportedBase), None]);
     }
 }

@@ -1,26 +1,14 @@
 //! The names of data files: of generations, and of bases that are being built or fetched.
 
-use std::cmp::Ordering;
-
 use crate::node::state::Context;
 use crate::replica::seal_of;
 use crate::replication::wire;
+pub use crate::storage::task::base_file_name as file_name;
 use crate::storage::task::{FIRST, generation_of};
+pub(crate) use crate::storage::task::{is_building, temporary_base_name};
 use crate::types::{Chain, Generation};
 
-const BUILDING_FILE_PREFIX: &str = "building";
 const PARTIAL: &str = "fetching";
-
-/// The name of the base that this job builds. Each job has its own name, so that a cancelled job cannot interfere with
-/// the next one.
-pub fn temporary_base_name(job: u64) -> String {
-    format!("{BUILDING_FILE_PREFIX}-{job}.durus")
-}
-
-/// Whether this is the name of an unfinished base: one that is being built, or one that a crash has left behind.
-pub fn is_building(name: &str) -> bool {
-    name.starts_with(BUILDING_FILE_PREFIX)
-}
 
 /// The name of the file into which a base is fetched. It identifies the base. The content is verified before it is
 /// used.
@@ -42,29 +30,6 @@ pub fn generation_of_partial(partial: &str) -> Generation {
 pub fn is_new_file(name: &str, cx: &Context) -> bool {
     let is_later = generation_of(name).is_some_and(|number| number > cx.file.generation());
     name.ends_with(".durus") && (is_later || is_building(name) || is_partial(name))
-}
-
-/// The file name of a generation that was made by a pack.
-pub fn file_name(generation: Generation, base_hash: Chain) -> String {
-    format!("g{:08}-{}.durus", generation.0, &base_hash.to_string()[..8])
-}
-
-/// Whether the file is a leftover of a pack that was cancelled. A pack never makes the first generation. If it is not
-/// known which base was agreed for a generation, its files are kept.
-pub fn is_cancelled_pack_leftover(
-    name: &str,
-    current: (Generation, &str),
-    agreed: impl Fn(Generation) -> Option<Chain>,
-) -> bool {
-    let Some(generation) = generation_of(name) else { return is_building(name) };
-    match generation.cmp(&current.0) {
-        Ordering::Greater => true,
-        _ if generation == Generation(1) => false,
-        Ordering::Equal => name != current.1,
-        Ordering::Less => {
-            agreed(generation).is_some_and(|base| name != file_name(generation, base))
-        }
-    }
 }
 
 /// The generation of the imported file, if the cluster began with generation 2 or later. It is read from the seal,

@@ -15,6 +15,7 @@ use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use super::names::{file_name, find_generation_file, is_building, temporary_base_name};
+use super::old_files::is_contained_in_own_files;
 use super::stage::Stage;
 use crate::control::GenerationRecord;
 use crate::node::state::{Context, DiskTaskPurpose, GenerationJob, JobDone, jobs, local_file};
@@ -24,7 +25,7 @@ use crate::pack::{
 };
 use crate::shelf::{Shelf, ShelfError};
 use crate::storage::DiskError;
-use crate::storage::task::{DiskTask, upload_name};
+use crate::storage::task::{DiskTask, displaced_name, upload_name};
 use crate::types::{Chain, Generation, Seq};
 
 #[derive(Serialize, Deserialize)]
@@ -295,5 +296,12 @@ pub fn give_name(
         cx.file.store_block_hashes(generation, base_hash, blocks);
     }
     let name = file_name(generation, base_hash);
+    // A file with the same base may have more transactions. It waits under another name for `policy::leftovers`.
+    let is_taken = cx.setup.disk.exists(&name).unwrap_or(true);
+    if is_taken && !is_contained_in_own_files(&name, cx) && !mutant!(UnaccountedReplaced) {
+        cx.file.close_old_shelves_if(|old| old == name);
+        let to = displaced_name(&name, cx.now.wall_us);
+        cx.queue_task(DiskTaskPurpose::Housekeeping, DiskTask::Rename { from: name.clone(), to });
+    }
     (cx.queue_task(DiskTaskPurpose::BaseNamed, DiskTask::Rename { from, to: name.clone() }), name)
 }

@@ -1,32 +1,38 @@
 //! The data files other than the current one: older generations, which are kept as `policy::keep` decides, and
 //! leftovers of packs that were cancelled.
 //!
-//! The directory itself shows which files exist, so leftovers are found even after a crash: their generation does not
-//! exist yet, or another base was agreed for it. They are not removed during a pack or a rebase, which could use them.
+//! The directory itself shows which files exist, so leftovers are found even after a crash. `leftovers` sorts them out
+//! first, and only what it takes for an older generation is ever removed by age or for space.
 
+mod leftovers;
 mod pending_space;
 mod release;
 
 use packmaster_proto::control::{NodeReport, OldFile, ReleasedFile, RetentionClass};
 use serde::{Deserialize, Serialize};
 
+use self::leftovers::Leftovers;
+pub use self::leftovers::is_contained_in_own_files;
 use self::pending_space::PendingSpace;
 pub use self::release::SpaceNeed;
 use super::discarded_base::DiscardedBases;
-use super::names::{generation_of_file, is_cancelled_pack_leftover};
+use super::names::generation_of_file;
 use crate::delays::{OLD_FILES_EVERY_MS, RetryTimer};
 use crate::node::state::readers::RemovalCause;
 use crate::node::state::{Context, archive, local_file, peers, way_back};
 use crate::policy::keep::{
     KeepReason, MemberGeneration, OldGenerationSize, RetentionInputs, retention_class_of, why_kept,
 };
+use crate::shelf::Shelf;
 use crate::storage::disk_space::removal_ms;
+use crate::storage::{Disk, DiskError};
 use crate::types::{Generation, Now};
 
 /// The data files of older generations, as they were when the directory was last searched.
 #[derive(Default, Serialize, Deserialize)]
 pub struct OldFiles {
     directory_scan_timer: RetryTimer,
+    leftovers: Leftovers,
     /// At the last search this node had the current file, and was fetching nothing.
     was_settled: bool,
     /// The generation of which the directory then had a disputed base.
@@ -59,6 +65,14 @@ struct RetainedFile {
 }
 
 impl OldFiles {
+    pub fn read(disk: &dyn Disk, own: &Shelf) -> Result<OldFiles, DiskError> {
+        Ok(OldFiles { leftovers: Leftovers::read(disk, own)?, ..OldFiles::default() })
+    }
+
+    pub fn must_own_file_stay(&self, cx: &Context) -> bool {
+        self.leftovers.must_own_file_stay(cx)
+    }
+
     pub fn rescan_directory_soon(&mut self) {
         self.directory_scan_timer.reset();
     }
@@ -75,6 +89,7 @@ impl OldFiles {
             is_read: file.is_read,
         };
         report.old_files = self.files.iter().map(reported).collect();
+        self.leftovers.fill_node_report(report);
         report.evicted_generation = self.newest_evicted_pre_restore.0;
         report.released_files.clone_from(&self.removed_for_space);
     }
@@ -162,22 +177,8 @@ impl OldFiles {
     }
 }
 
-/// Removes leftovers of packs that were cancelled, perhaps while this node was not running. They are also removed
-/// from `names`.
-fn remove_pack_leftovers(names: &mut Vec<String>, cx: &mut Context) {
-    let current = (cx.file.generation(), cx.file.shelf().name());
-    let agreed = |of| cx.control.generation_record(of).map(|record| record.base_hash);
-    let leftovers: Vec<String> =
-        names.extract_if(.., |name| is_cancelled_pack_leftover(name, current, agreed)).collect();
-    if !leftovers.is_empty() {
-        cx.file.close_old_shelves_if(|old| leftovers.iter().any(|name| name == old));
-        slog::info!(cx.log, "removing what a pack has left"; "files" => leftovers.join(" "));
-        local_file::remove_files(leftovers, cx);
-    }
-}
-
 impl OldFiles {
-    /// Searches the directory periodically. While this node rebases, it removes nothing but may need to release files.
+    /// Searches the directory periodically. While this node rebases, older generations go only for their space.
     pub fn scan_and_prune(
         &mut self,
         is_rebasing_or_fetching: bool,
@@ -186,23 +187,24 @@ impl OldFiles {
     ) {
         let due = self.directory_scan_timer.is_due(OLD_FILES_EVERY_MS, cx.now);
         let is_sound = cx.voter.quarantine().is_none() && cx.voter.unrecovered_loss().is_none();
-        let settled = local_file::has_elected_file(cx) && !is_rebasing_or_fetching;
+        let settled = is_sound && local_file::has_elected_file(cx) && !is_rebasing_or_fetching;
         let may_need_space = cx.setup.timing.pack_gain_bytes_min.is_some();
         let has_just_settled = settled && !self.was_settled;
-        if !(due || has_just_settled) || !is_sound || !(settled || may_need_space) {
+        if !(self.leftovers.take_due_search(cx) || due || has_just_settled) {
             return;
         }
         self.was_settled = settled;
         self.directory_scan_timer = RetryTimer::since(cx.now);
         // Other code notices a disk that does not answer.
         let Ok(mut names) = cx.setup.disk.list() else { return };
-        if settled && cx.control.pack().is_none() && cx.file.next_file().is_none() {
-            remove_pack_leftovers(&mut names, cx);
+        self.leftovers.sort_out(is_rebasing_or_fetching, &mut names, cx);
+        if !is_sound || !(settled || may_need_space) {
+            return self.files.retain(|file| names.contains(&file.name));
         }
         self.refresh_old_file_list(&names, cx);
         self.disputed_generation = discarded_bases.still_disputed(cx);
         self.classify_for_retention(cx);
-        if settled && cx.control.restoring().is_none() {
+        if settled && self.leftovers.has_current_state() && cx.control.restoring().is_none() {
             let gone = Vec::from_iter(self.files.extract_if(.., |file| !file.is_kept));
             for file in &gone {
                 let cause = if file.is_read { RemovalCause::Limit } else { RemovalCause::Idle };
@@ -217,7 +219,7 @@ impl OldFiles {
     fn refresh_old_file_list(&mut self, names: &[String], cx: &mut Context) {
         let current = cx.file.generation();
         let before = std::mem::take(&mut self.files);
-        for name in names.iter().filter(|name| *name != cx.file.shelf().name()) {
+        for name in names {
             // An old file does not change any more.
             let known = before.iter().find(|file| file.name == *name);
             let generation = known.map(|file| file.generation);

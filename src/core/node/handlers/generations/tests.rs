@@ -9,7 +9,7 @@ use crate::shelf::testing::{commit, put};
 use crate::storage::Disk;
 use crate::storage::mem::MemDisk;
 use crate::storage::task::{CURRENT, DiskTask, FIRST, generation_of};
-use crate::types::{Chain, Generation, Now};
+use crate::types::{Generation, Now};
 
 #[test]
 fn file_names_contain_the_generation() {
@@ -20,27 +20,6 @@ fn file_names_contain_the_generation() {
         assert_eq!(generation_of(other), None, "{other}");
     }
     assert!(is_building(&temporary_base_name(7)) && !is_building("g00000007.durus"));
-}
-
-#[test]
-fn a_file_is_left_over_if_another_base_was_agreed() {
-    let agreed = |of| (of == Generation(3)).then_some(Chain([0x33; 20]));
-    let current = (Generation(4), "g00000004-44444444.durus");
-    let is_left = |name: &str| is_cancelled_pack_leftover(name, current, agreed);
-    for left in ["building-1.durus", "g00000003-00000000.durus", "g00000004-00000000.durus"] {
-        assert!(is_left(left), "{left}");
-    }
-    // The base of the second generation is not known any more, and the first generation was imported.
-    for kept in [
-        "g00000001.durus",
-        "g00000001-blank.durus",
-        "g00000002-22222222.durus",
-        "g00000003-33333333.durus",
-        "g00000004-44444444.durus",
-        "orphans/g00000005-55555555.durus-torn-at-5-9",
-    ] {
-        assert!(!is_left(kept), "{kept}");
-    }
 }
 
 #[test]
@@ -69,22 +48,19 @@ fn in_the_second_generation(disk: &Arc<MemDisk>) -> Core {
     core
 }
 
-/// Regression: a node gave its base the final name and died. While it was down, the pack was cancelled, and the
-/// next pack agreed on another base. When the node had reached the new generation, the old file had the number of that
-/// generation, and was never removed.
+/// The node has applied an election, but has not heard from the others since its start.
 #[test]
-fn leftovers_of_packs_that_were_cancelled_are_removed() {
+fn only_an_unfinished_build_is_removed_before_the_state_is_current() {
     let disk = Arc::new(MemDisk::default());
     let mut core = in_the_second_generation(&disk);
-    let left = ["building-7.durus", "g00000002-00000000.durus", "g00000003-00000000.durus"];
-    for name in left {
+    for name in ["building-7.durus", "g00000002-00000000.durus", "g00000003-00000000.durus"] {
         put(&disk, name, b"whatever");
     }
     core.generations.poll_old_files_and_space(Default::default(), &mut core.cx);
-    let out = asked_for(&mut core);
-    let removed = out.iter().find_map(|action| match action {
-        Action::Disk { work: DiskTask::Remove { names }, .. } => Some(names.clone()),
+    let changes = asked_for(&mut core).into_iter().filter_map(|action| match action {
+        Action::Disk { work: DiskTask::Remove { names }, .. } => Some(names.join(" ")),
+        Action::Disk { work: DiskTask::Rename { from, .. }, .. } => Some(from),
         _ => None,
     });
-    assert_eq!(removed.expect("something is removed"), left);
+    assert_eq!(Vec::from_iter(changes), ["building-7.durus"]);
 }

@@ -2,11 +2,9 @@
 
 use bytes::Bytes;
 
-use crate::shelf::{self, CHAIN_RECORD_LEN, Shelf};
+use crate::shelf::compare::EMPTY_TRANSACTION_BYTES;
+use crate::shelf::{self, Shelf};
 use crate::types::Seq;
-
-/// The length of a transaction without objects.
-const EMPTY_TRANSACTION_BYTES: u64 = 8 + CHAIN_RECORD_LEN as u64;
 
 /// What `rechain_onto` has appended, and the caller must write.
 pub(super) struct Rechained {

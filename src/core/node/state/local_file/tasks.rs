@@ -52,6 +52,8 @@ pub enum DiskTaskPurpose {
     Reconstruct,
     /// The names of all files are checked.
     Names,
+    /// A data file that this node cannot account for is moved to `orphans/`.
+    SetAside,
     /// No handler acts on the result, for example when a file is removed.
     Housekeeping,
 }

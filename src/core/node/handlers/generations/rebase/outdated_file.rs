@@ -22,10 +22,10 @@ use crate::node::handlers::generations::stage::Stage;
 use crate::node::state::{Context, DiskTaskPurpose, local_file, peers};
 use crate::policy::disk_space::needed_to_write_file;
 use crate::replication::quorum::majority;
-use crate::shelf::{self, Shelf};
+use crate::shelf::{self, Shelf, compare};
 use crate::storage::task::{DiskTask, generation_of};
 use crate::storage::{Disk, DiskError, whole};
-use crate::types::{Generation, NodeId, Seq, Tip, bytes_text};
+use crate::types::{Epoch, Generation, NodeId, Seq, Tip, bytes_text};
 
 /// The name of the blank file that replaces an outdated one.
 pub const EMPTIED: &str = "g00000001-emptied.durus";
@@ -49,9 +49,19 @@ pub enum RoomWait {
 
 /// At a start: removes the data files that the previous process has replaced by the blank `current` one, and writes the
 /// next blank file if there is space.
-pub fn prepare_at_start(disk: &dyn Disk, current: &Shelf) -> Result<(), DiskError> {
+pub fn prepare_at_start(
+    disk: &dyn Disk,
+    current: &Shelf,
+    promised: Epoch,
+) -> Result<(), DiskError> {
     if current.name() == EMPTIED && current.tip().seq == Seq(0) {
-        let is_given_up = |name: &&String| generation_of(name).is_some() && *name != EMPTIED;
+        // A file with the promised epoch came later, and is here because the blank file is from an older copy.
+        let last_epoch = |name: &str| compare::last_epoch(&*disk.open(name).ok()?);
+        let is_given_up = |name: &&String| {
+            generation_of(name).is_some()
+                && *name != EMPTIED
+                && last_epoch(name).is_some_and(|last| last < promised)
+        };
         disk.list()?.iter().filter(is_given_up).try_for_each(|name| disk.remove(name))?;
         disk.sync_dir()?;
     }
