@@ -2,6 +2,10 @@
 //!
 //! Data that was cut off was never committed, or was damaged. Together with the beginning of the file it gives a Durus
 //! file: the database as that node had it. Like every copy, that file is verified by its hash chain.
+//!
+//! A whole data file that a node could not account for is different: it may have acknowledged commits (`whole_file`).
+
+mod whole_file;
 
 use std::fmt::Write;
 use std::os::unix::fs::FileExt;
@@ -11,7 +15,9 @@ use std::time::Duration;
 
 use packmaster_core::admin::render::shell::quoted;
 use packmaster_core::admin::rfc3339;
-use packmaster_core::datadir::orphans::{HEADER_BYTES_MAX, ORPHANS_DIRECTORY, OrphanFileHeader};
+use packmaster_core::datadir::orphans::{
+    HEADER_BYTES_MAX, ORPHANS_DIRECTORY, OrphanFileHeader, is_unaccounted,
+};
 use packmaster_core::next_step;
 use packmaster_core::replica::{FileOffer, Options, ReplicaError, Source, SourceError};
 use packmaster_core::shelf::{TransactionKind, parse, split_transactions};
@@ -19,7 +25,7 @@ use packmaster_core::storage::task::FORKED;
 use packmaster_core::types::Chain;
 use packmaster_proto::admin::admin_request::Verb as Ask;
 use packmaster_proto::admin::{ListFiles, ReadFile, STALE_FILE};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::backup::copy_source_to_file;
 use crate::client::{Client, Failure, refused};
@@ -39,7 +45,7 @@ pub enum Verb {
     /// List the data that each node has cut off or replaced, and why
     #[command(after_help = "Example: packmaster ctl orphans list")]
     List,
-    /// Show the transactions that were cut off: when they were written, and which objects they stored
+    /// Show the transactions in an orphan: when they were written, and which objects they stored
     #[command(
         after_help = "Example: packmaster ctl orphans show g00000001-seq12-14-0a1b2c3d.orphan"
     )]
@@ -47,7 +53,7 @@ pub enum Verb {
         /// The name, as in `list`
         name: String,
     },
-    /// Write the database as that node had it before the cut, as a Durus file
+    /// Write the database as that node had it with these transactions, as a Durus file
     #[command(
         after_help = "Example: packmaster ctl orphans export g00000001-seq12-14-0a1b2c3d.orphan then.durus"
     )]
@@ -120,10 +126,10 @@ impl OrphanFileOnNode {
         Ok(self)
     }
 
-    fn transactions(&self, client: &Client, cut: &OrphanFileHeader) -> Result<Vec<u8>, Failure> {
+    fn bytes_from(&self, client: &Client, start: u64) -> Result<Vec<u8>, Failure> {
         let mut bytes = Vec::new();
-        while cut.header_len + (bytes.len() as u64) < self.length_bytes {
-            let offset = cut.header_len + bytes.len() as u64;
+        while start + (bytes.len() as u64) < self.length_bytes {
+            let offset = start + bytes.len() as u64;
             bytes.extend(self.fetch_bytes(client, offset, READ_REQUEST_BYTES)?);
         }
         Ok(bytes)
@@ -147,6 +153,10 @@ impl OrphanFileOnNode {
                 cut.generation,
                 cut.new_master_name
             ),
+            None if is_unaccounted(&self.file_path) => {
+                "a whole data file, which may have acknowledged commits that the cluster lacks"
+                    .to_owned()
+            }
             None if self.is_forked_file() => {
                 "a whole data file, with the commits that the node took alone".to_owned()
             }
@@ -230,16 +240,26 @@ fn split_off_header(
 }
 
 fn show_orphan_transactions(client: &Client, name: &str) -> Result<CtlOutput, Failure> {
-    let (orphan, cut) = split_off_header(find(client, name)?)?;
-    let bytes = orphan.transactions(client, &cut)?;
+    let orphan = find(client, name)?;
+    if is_unaccounted(&orphan.file_path) {
+        return whole_file::show(client, &orphan);
+    }
+    let (orphan, cut) = split_off_header(orphan)?;
+    let (text, rows) = describe_transactions(&orphan.bytes_from(client, cut.header_len)?);
+    let json = json!({"node": orphan.node_name, "name": orphan.file_name(), "transactions": rows});
+    Ok(CtlOutput { text: text.trim_end().to_owned(), json, exit_code: 0 })
+}
+
+/// A line and a JSON object for each transaction.
+fn describe_transactions(bytes: &[u8]) -> (String, Vec<Value>) {
     let mut text = String::new();
     let mut rows = Vec::new();
-    for transaction in split_transactions(&bytes) {
+    for transaction in split_transactions(bytes) {
         let parsed = transaction.and_then(|bytes| Ok((bytes, parse(bytes)?)));
         let (bytes, tx) = match parsed {
             Ok(parsed) => parsed,
             Err(why) => {
-                let _ = writeln!(text, "followed by an incomplete transaction: {why}");
+                let _ = writeln!(text, "followed by an incomplete or damaged transaction: {why}");
                 break;
             }
         };
@@ -258,19 +278,18 @@ fn show_orphan_transactions(client: &Client, name: &str) -> Result<CtlOutput, Fa
         let _ = writeln!(text, "seq {} of {time}: {what} {}", tx.meta.seq, named.join(", "));
         rows.push(json!({"seq": tx.meta.seq.0, "epoch": tx.meta.epoch.0, "time": time, "objects": objects}));
     }
-    let json = json!({"node": orphan.node_name, "name": orphan.file_name(), "transactions": rows});
-    Ok(CtlOutput { text: text.trim_end().to_owned(), json, exit_code: 0 })
+    (text, rows)
 }
 
 fn export_state_before_cut(client: &Client, name: &str, dest: &Path) -> Result<CtlOutput, Failure> {
     // The nodes are tried one after the other, and a bad destination must not look like the fault of each.
     check_new_file_path(dest).map_err(refused)?;
     let orphan = find(client, name)?;
-    if orphan.is_forked_file() {
+    if orphan.is_forked_file() || is_unaccounted(&orphan.file_path) {
         return export_whole_file(client, &orphan, dest);
     }
     let (orphan, cut) = split_off_header(orphan)?;
-    let tail = orphan.transactions(client, &cut)?;
+    let tail = orphan.bytes_from(client, cut.header_len)?;
     let mut troubles = Vec::new();
     // Every node that still has this generation has the same bytes before the cut.
     for row in &client.status()?.nodes {
