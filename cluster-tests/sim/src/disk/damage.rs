@@ -275,6 +275,23 @@ impl DiskState {
         self.names_changed = true;
     }
 
+    /// Copies the chosen files of the image over the disk, as rsync does. All other files stay.
+    pub fn overlay(&mut self, image: &Image, is_chosen: impl Fn(&str) -> bool) {
+        self.settle();
+        for (name, entry) in image.names.iter().filter(|(name, _)| is_chosen(name)) {
+            let mut entry = entry.clone();
+            if let Entry::File(number) = &mut entry {
+                let written = image.contents[number].clone();
+                self.inodes_made += 1;
+                *number = self.inodes_made;
+                self.inodes.insert(*number, Inode { written, ..Inode::default() });
+            }
+            self.names.insert(name.clone(), entry);
+        }
+        self.settle();
+        self.forget_unnamed();
+    }
+
     /// Removes files without a trace. Returns false if they did not exist.
     pub fn vanish(&mut self, what: LostFile) -> bool {
         let current = match self.durable_names.get("current.durus") {

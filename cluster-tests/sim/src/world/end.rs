@@ -42,6 +42,7 @@ impl World {
         self.last_restart();
         self.last_archiver();
         self.last_copies();
+        self.check_nothing_is_set_aside();
         // The enumeration repeats each story with thousands of crashes. The story's run without one is checked.
         if self.scenario.as_ref().is_none_or(|hooks| !hooks.has_crash_point()) {
             self.check_comes_to_rest(false);
@@ -65,6 +66,19 @@ impl World {
             }
         }
         self.check_history(tip);
+    }
+
+    /// Checks LeftoversAreKnown: crashes, restarts and cancelled packs leave no file that a node cannot account for.
+    fn check_nothing_is_set_aside(&self) {
+        for (node, host) in self.hosts.iter().enumerate() {
+            let disk = host.medium.lock();
+            let aside = disk.durable_names().keys().find(|name| name.contains("-unaccounted-"));
+            assert!(
+                aside.is_none() || host.damaged || disk.has_misread() || self.has_rolled_back,
+                "violated LeftoversAreKnown: n{} has a sound disk, and has set aside {aside:?}",
+                node + 1
+            );
+        }
     }
 
     fn check_history(&mut self, tip: Hash) {

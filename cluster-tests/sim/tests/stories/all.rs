@@ -24,6 +24,7 @@ macro_rules! scenario {
 mod five_nodes;
 mod forks;
 mod full_disks;
+mod leftovers;
 mod local;
 mod losses;
 mod members;
@@ -67,6 +68,10 @@ pub fn story_for(mutant: Mutant) -> Option<Story> {
         M::LeadsBeforeTermStored => sole_voter::a_sole_voter_dies_before_its_term_is_stored,
         M::BaseUnchecked => sole_voter::a_sole_voter_discards_its_wrong_base,
         M::WrongBaseForgotten => sole_voter::the_status_tells_of_a_learners_wrong_base,
+        M::UnaccountedRemoved | M::UnaccountedReplaced => {
+            leftovers::a_file_with_a_commit_that_no_node_has_is_set_aside
+        }
+        M::StaleLinkFollowed => leftovers::a_link_that_was_put_back_is_corrected,
         M::WrongBuilderStays => packs::a_master_that_finds_its_base_wrong_hands_over,
         M::AllTakesCommitsWithMost => status::durability_all_takes_no_commits_without_a_voter,
         M::NeededVoterLeaves => members::a_needed_voter_stays_until_the_absent_one_is_removed,

@@ -206,6 +206,32 @@ impl Scenario {
         self.world.roll_back(node, image);
     }
 
+    /// Copies all files of the image over the disk of a node that is down. Newer files stay beside them.
+    pub fn overlay_disk(&mut self, node: usize, image: &Image) {
+        let mixed = self.world.hosts[node].medium.fork();
+        mixed.lock().overlay(image, |_| true);
+        let mixed = mixed.lock().image();
+        self.world.roll_back(node, &mixed);
+    }
+
+    /// Puts back the link `current.durus` of a node that is down.
+    pub fn put_link_back(&mut self, node: usize, image: &Image) {
+        self.world.ledger.disk_damaged(node, DiskCondition::RolledBack);
+        self.world.hosts[node].medium.lock().overlay(image, |name| name == "current.durus");
+        self.world.hosts[node].damaged = true;
+        self.world.look(node);
+    }
+
+    /// The names of the node's files that contain these bytes.
+    pub fn files_with(&self, node: usize, wanted: &[u8]) -> Vec<String> {
+        let disk = self.world.hosts[node].medium.lock();
+        let has_bytes = |name: &&String| {
+            let bytes = disk.durable_file(name).map_or(&[][..], |file| file.durable());
+            bytes.windows(wanted.len()).any(|window| window == wanted)
+        };
+        disk.durable_names().keys().filter(has_bytes).cloned().collect()
+    }
+
     /// `accuser`, which is down, claims that the node's disk is not the one that it knows.
     pub fn accuse(&mut self, node: usize, accuser: usize) {
         self.world.accuse_from_lost_history(node, accuser);
