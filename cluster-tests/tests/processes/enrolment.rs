@@ -24,6 +24,7 @@ mod right_database;
 mod serve;
 mod slow_disks;
 mod staging;
+mod stale_files;
 mod stock_writes;
 mod tokens;
 mod twins;
