@@ -12,7 +12,7 @@ from common import BINARY, DEPLOY, Scene, attempt, need, run, step, wait_for
 from hosts import Lan
 
 DATA = '/var/lib/packmaster'
-RIGHT_LINE = f'/srv/disk {DATA} none bind,nofail 0 0'
+RIGHT_LINE = f'/opt/disk {DATA} none bind,nofail 0 0'
 BY_HAND = f"""cluster = "shop"
 data = "{DATA}"
 [[member]]
@@ -37,7 +37,7 @@ def must(host, lines):
 
 def install(host, package):
     shutil.copy(package, host.path('/srv/packmaster.deb'))
-    must(host, 'dpkg -i packmaster.deb; mkdir /mnt/large /srv/disk; mount --bind /srv/disk /mnt/large')
+    must(host, 'dpkg -i packmaster.deb; mkdir /mnt/large /opt/disk; mount --bind /opt/disk /mnt/large')
 
 
 def join(host, inviter, options=''):
@@ -79,20 +79,21 @@ def move_a_member_while_clients_commit(scene, lan):
     step('the master moves')
     move_by_the_guide(db1, RIGHT_LINE)
     wait_until_healthy(db1)
-    must(db1, f'packmaster ctl pack --wait; rm -r {DATA}.replaced1; test -e /srv/disk/current.durus')
+    must(db1, f'packmaster ctl pack --wait; rm -r {DATA}.replaced1; test -e /opt/disk/current.durus')
     writers.wait_for_progress()
 
     step('a slave moves, and its disk is not in fstab')
     move_by_the_guide(db3, '')
     check_refusal(db3, 'is not mounted')
     assert must(db3, f'ls -A {DATA}') == ''
-    must(db3, f'mount --bind /srv/disk {DATA}; systemctl start packmaster')
+    assert 'is not mounted' in shell(db3, 'cd /opt/disk; packmaster status')[1]
+    must(db3, f'mount --bind /opt/disk {DATA}; systemctl start packmaster')
     wait_until_healthy(db3)
     must(db3, 'packmaster ctl pack --wait; sync')
     db3.power_off()
     db3.boot()
     check_refusal(db3, 'is not mounted')
-    must(db3, f'mount --bind /srv/disk {DATA}; systemctl start packmaster')
+    must(db3, f'mount --bind /opt/disk {DATA}; systemctl start packmaster')
     wait_until_healthy(db3)
     writers.wait_for_progress()
     counts = writers.check('127.0.0.1:2972')
@@ -124,7 +125,7 @@ def move_a_node_by_hand(host):
     wait_until_healthy(host)
     move_by_the_guide(host, '')
     check_refusal(host, 'is not mounted')
-    must(host, f'mount --bind /srv/disk {DATA}; systemctl start packmaster')
+    must(host, f'mount --bind /opt/disk {DATA}; systemctl start packmaster')
     wait_until_healthy(host)
 
 
