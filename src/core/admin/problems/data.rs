@@ -10,7 +10,6 @@ use crate::admin::model::NodeStatus;
 use crate::admin::status::claims::{
     has_cut_committed_data, has_proxy_seen_loss, has_recent_local_loss, recent_lost_end,
 };
-use crate::datadir::orphans::ORPHANS_DIRECTORY;
 use crate::next_step::{ctl, quoted, run};
 use crate::types::NodeId;
 
@@ -48,7 +47,8 @@ pub(super) fn find_unaccounted_files(facts: &Facts<'_>) -> Vec<Finding> {
              of {name} with: mv {} OTHER_DIRECTORY",
             Vec::from_iter(paths).join(" ")
         );
-        let show = format!("orphans show {}", quoted(newest.trim_start_matches(ORPHANS_DIRECTORY)));
+        let orphan = newest.split_once('/').map_or(newest.as_str(), |(_, orphan)| orphan);
+        let show = format!("orphans show {}", quoted(orphan));
         findings.push(Finding::new(text, ctl(show, why)).about(name));
     }
     findings
