@@ -47,7 +47,7 @@ use self::floor_fetch::FloorFetch;
 use self::old_files::OldFiles;
 use self::packing::PackRun;
 use self::rebase::Rebase;
-pub use self::rebase::outdated_file::prepare_at_start;
+pub use self::rebase::outdated_file::{EMPTIED, prepare_at_start};
 use self::shared::Shared;
 use self::space::DiskSpace;
 use self::tail_fetch::TailFetchInput;

@@ -6,6 +6,7 @@
 
 use super::votes::RecoveredVotingState;
 use crate::control::State;
+use crate::node::handlers::generations::EMPTIED;
 use crate::shelf::compare::{self, FileSeal};
 use crate::storage::task::{CURRENT, RECOVERING, generation_of};
 use crate::storage::{Disk, DiskError, synced};
@@ -17,8 +18,8 @@ pub(super) fn link_newest_used_file(
 ) -> Result<(), DiskError> {
     let Some(linked) = disk.read_link(CURRENT)? else { return Ok(()) };
     let Some(own) = generation_of(&linked) else { return Ok(()) };
-    // A node that has lost data links a blank file on purpose.
-    if disk.exists(RECOVERING)? || mutant!(StaleLinkFollowed) {
+    // A node that has lost data, or has given up its outdated file, links a blank file on purpose.
+    if linked == EMPTIED || disk.exists(RECOVERING)? || mutant!(StaleLinkFollowed) {
         return Ok(());
     }
     let is_elected = |seal: FileSeal| {
