@@ -38,6 +38,7 @@ const FILES: &[(&str, InCopy, InRescue)] = &[
     (synced::SYNCED, Dropped, StaysWithItsDataFile),
     (INDEX, Dropped, Stays),
     ("disputed-*.durus", Kept, Stays),
+    ("displaced-*.durus", Kept, Stays),
     ("orphans", Kept, Stays),
     // The node's part in its cluster.
     ("raft-a.log", Dropped, SetAside),

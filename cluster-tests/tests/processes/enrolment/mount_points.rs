@@ -94,7 +94,7 @@ fn a_disk_that_was_mounted_by_hand_is_missed_until_the_advice_is_run() {
 }
 
 #[test]
-fn a_single_node_by_hand_creates_its_database_only_once() {
+fn a_single_node_by_hand_starts_over_only_if_its_directory_was_removed() {
     let Some(mut hosts) = Hosts::new() else { return };
     write_configuration(&hosts, 1);
     let empty = commit_once(&mut hosts, BY_HAND, "first");
@@ -102,6 +102,8 @@ fn a_single_node_by_hand_creates_its_database_only_once() {
     let printed = hosts.refuses(0, BY_HAND, "is gone");
     hosts.type_in(0, after(&printed, "an empty database: "));
     assert_eq!(commit_once(&mut hosts, BY_HAND, "second"), empty);
+    hosts.type_in(0, "rm -r data");
+    assert_eq!(commit_once(&mut hosts, BY_HAND, "third"), empty);
 }
 
 #[test]

@@ -37,7 +37,14 @@ impl StartPlace {
     /// Like [`check_kind`], and also refuses a directory that has lost its database.
     pub fn check(&self) -> enrolment::Result<Option<String>> {
         let end = check_kind(&self.home, self.configuration_by_hand.as_deref())?;
-        self.creation_mark.iter().try_for_each(CreationMark::refuse_if_database_lost)?;
+        // A mount point stays when its disk is gone, and so does a link. Scripts remove the directory to start over.
+        let data = self.home.path();
+        let is_removed = data.symlink_metadata().is_err() && parent(data).is_dir();
+        match &self.creation_mark {
+            Some(mark) if is_removed && self.configuration_by_hand.is_some() => mark.remove(),
+            Some(mark) => mark.refuse_if_database_lost()?,
+            None => {}
+        }
         Ok(end)
     }
 
