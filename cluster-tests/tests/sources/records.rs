@@ -9,12 +9,13 @@ use syn::visit::Visit;
 use crate::modules::modules_of;
 
 /// A part of a name, and the module that may have it.
-const OWNERS: [(&str, &str); 5] = [
+const OWNERS: [(&str, &str); 6] = [
     ("copy.json", "records"),
     ("stand-in.json", "records"),
     (".imported-", "markers"),
     (".created-", "markers"),
     (".mounted-", "markers"),
+    (".exited-", "markers"),
 ];
 
 #[derive(Default)]

@@ -18,7 +18,7 @@ use packmaster_core::admin::model::Status;
 use packmaster_core::admin::render::shell::{printable, quoted};
 use packmaster_server::enrolment::copy;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
-use packmaster_server::enrolment::kind::{DirectoryKind, End, Standing};
+use packmaster_server::enrolment::kind::{DirectoryKind, End, Replacement, Standing};
 use packmaster_server::enrolment::markers::original_behind_link;
 use packmaster_server::enrolment::records::Records;
 use packmaster_server::runtime::systemd::StatusKind::{self, CannotStart, Running};
@@ -184,10 +184,17 @@ pub(crate) fn describe(entry: &Entry) -> String {
             return format!("{path} has only the certificate of {title}: repeat its `join`");
         }
     };
-    if let Some(former) = Records::read(home).former_place.filter(|_| !is_running)
-        && let DirectoryKind::Unmounted(disk) = DirectoryKind::of(&former)
-    {
-        return format!("{path} has the files of {title}, but {}", disk.notice(former.path()));
+    // The files of a move are still visible at the place to which they were copied.
+    if let Some(former) = Records::read(home).former_place.filter(|_| !is_running) {
+        match DirectoryKind::of(&former) {
+            DirectoryKind::Unmounted(disk) => return disk.notice(former.path()),
+            DirectoryKind::Ended(
+                end @ End::Replaced(Replacement { is_mounted_on_path: true, .. }),
+            ) => {
+                return end.notice(&former);
+            }
+            _ => {}
+        }
     }
     if let Some(original) = originals_of(home).first() {
         let state = if is_running { "runs" } else { "does not run" };

@@ -12,7 +12,8 @@ use super::{Disk, DiskError, crc, whole};
 const FILE_NAME: &str = "lost-end";
 const FILE_BYTES_MAX: u64 = 4096;
 
-pub(crate) fn write(disk: &dyn Disk, lost: &LostEnd) -> Result<(), DiskError> {
+/// Records a loss durably.
+pub fn write(disk: &dyn Disk, lost: &LostEnd) -> Result<(), DiskError> {
     whole::write(disk, FILE_NAME, &crc::with_checksum(lost.encode_to_vec()))
 }
 

@@ -62,7 +62,7 @@ pub fn has_all_commits(copy: &EnrolmentDirectory, original: &EnrolmentDirectory)
 /// A node that finds damage at its start moves the rest of its file away, which then ends without a sign of that.
 fn uncut_files(home: &EnrolmentDirectory) -> Result<Vec<DataFile>> {
     ensure!(!home.path().join(RECOVERING).exists(), "its node has found damage at its start");
-    files_newest_first(home)
+    files_newest_first(&PosixDisk::read_only(home.path()))
 }
 
 fn newest_history(original: &EnrolmentDirectory) -> Result<FileHistory> {
@@ -97,8 +97,7 @@ fn find(copy: &EnrolmentDirectory, newest: &FileHistory) -> Result<Evidence> {
 }
 
 /// The current file and its predecessors, up to the first one that is missing.
-fn files_newest_first(home: &EnrolmentDirectory) -> Result<Vec<DataFile>> {
-    let disk = PosixDisk::read_only(home.path());
+fn files_newest_first(disk: &dyn Disk) -> Result<Vec<DataFile>> {
     let open = |name: &str| -> Result<DataFile> {
         let file = disk.open(name)?;
         // The seal of an imported file may come after plain transactions.
@@ -150,16 +149,29 @@ pub struct FileEnds {
     files: Vec<DataFile>,
     /// The offset and the chain after each transaction, back to the last one that has changed the data.
     unchanged: Vec<(u64, Chain)>,
-    last_change_us: Option<u64>,
+    last_change: Option<Change>,
+    /// The seq of the oldest transaction in `unchanged`. No change came later.
+    unchanged_since: Option<u64>,
+}
+
+/// A transaction that has changed the data. Neither of its numbers ever decreases along a history.
+#[derive(Clone, Copy)]
+pub struct Change {
+    pub seq: u64,
+    pub time_us: u64,
 }
 
 impl FileEnds {
     /// Whatever cannot be read is unknown.
     pub fn read(home: &EnrolmentDirectory) -> FileEnds {
-        let is_cut_back = home.path().join(RECOVERING).exists();
-        let files = files_newest_first(home).unwrap_or_default();
-        let mut ends = FileEnds { files, unchanged: Vec::new(), last_change_us: None };
-        if !is_cut_back {
+        FileEnds::on(&PosixDisk::read_only(home.path()))
+    }
+
+    pub(crate) fn on(disk: &dyn Disk) -> FileEnds {
+        let files = files_newest_first(disk).unwrap_or_default();
+        let mut ends =
+            FileEnds { files, unchanged: Vec::new(), last_change: None, unchanged_since: None };
+        if disk.exists(RECOVERING).is_ok_and(|is_cut_back| !is_cut_back) {
             ends.read_back_to_last_change();
         }
         ends
@@ -171,24 +183,34 @@ impl FileEnds {
             while self.unchanged.len() < TRANSACTIONS_AT_END_MAX {
                 let Some((meta, chain)) = chain_record_before(file, end) else { return };
                 self.unchanged.push((end, chain));
+                self.unchanged_since = Some(meta.seq.0);
                 match meta.kind {
                     TransactionKind::EpochStart => {
                         end = end.saturating_sub(8 + CHAIN_RECORD_LEN as u64)
                     }
                     TransactionKind::Seal(_) if !meta.is_restore() => break,
-                    _ => return self.last_change_us = Some(meta.time_us),
+                    _ => {
+                        return self.last_change =
+                            Some(Change { seq: meta.seq.0, time_us: meta.time_us });
+                    }
                 }
             }
         }
     }
 
-    pub fn last_change_us(&self) -> Option<u64> {
-        self.last_change_us
+    pub fn last_change(&self) -> Option<Change> {
+        self.last_change
+    }
+
+    /// If these files are known to lack `change`: a seq after which they have no change.
+    pub(crate) fn end_before(&self, change: Change) -> Option<u64> {
+        let is_earlier = self.last_change.is_some_and(|own| own.time_us < change.time_us);
+        self.unchanged_since.filter(|seq| *seq < change.seq || is_earlier)
     }
 
     /// Whether the last change ends after this offset of its file. False also if that is unknown.
     pub fn has_change_after(&self, offset: u64) -> bool {
-        self.last_change_us.is_some() && self.unchanged.last().is_some_and(|(end, _)| *end > offset)
+        self.last_change.is_some() && self.unchanged.last().is_some_and(|(end, _)| *end > offset)
     }
 
     /// False also if that is unknown.

@@ -1,9 +1,9 @@
 //! Keeps a node from creating an empty database when the data directory of an earlier one is only missing.
 //!
-//! An import leaves a marker beside the imported file (`import_mark`). This is the marker for the single nodes that have
-//! no such marker outside their directory. That of `serve` is written beside the path of `--file`, or else beside the
-//! data directory. That of a node which is configured by hand is written beside the data directory, or else beside its
-//! configuration.
+//! An import leaves a marker beside the imported file (`import_mark`). This is the marker for the single nodes that
+//! have no such marker outside their directory. That of `serve` is written beside the path of `--file`, or else beside
+//! the data directory. That of a node which is configured by hand is written beside the data directory, or else beside
+//! its configuration.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -34,8 +34,8 @@ impl CreationMark {
         CreationMark::beside(neighbours, data)
     }
 
-    pub(crate) fn by_hand(data: &Path, configuration: &Path) -> CreationMark {
-        CreationMark::beside([data, configuration].into_iter(), data)
+    pub fn by_hand(data: &Path, configuration: Option<&Path>) -> CreationMark {
+        CreationMark::beside([data].into_iter().chain(configuration), data)
     }
 
     /// None unless `serve` has set the directory up without an import from outside of it.
@@ -67,7 +67,7 @@ impl CreationMark {
         };
         super::refuse(format!(
             "the database in {} is gone: mount its disk, put its files back, or restore a backup as guides/backup.md \
-             describes. To start over with an empty database: rm {}",
+             describes. Only if other members have the data, or to start over with an empty database: rm {}",
             self.data.display(),
             quoted(&marker.to_string_lossy())
         ))

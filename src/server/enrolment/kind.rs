@@ -107,9 +107,8 @@ impl End {
         let directory = shown(home.path());
         match self {
             End::Left => format!(
-                "`packmaster leave` has ended {}, and has written the data of {directory} into a file for stock Durus, \
-                 which may have newer commits",
-                home.title()
+                "`packmaster leave` has written the data of {directory} into a file for stock Durus, which may have \
+                 newer commits"
             ),
             End::Removed => format!(
                 "the node in {directory} was removed from its cluster, so it does not start. Its data is out of date. \

@@ -27,6 +27,8 @@ pub enum MarkerKind {
     Created,
     /// The directory is on a disk of its own (`mount_mark`).
     Mounted,
+    /// The last commit of a single node (`last_commit`).
+    Exited,
 }
 
 impl MarkerKind {
@@ -35,6 +37,7 @@ impl MarkerKind {
             MarkerKind::Imported => ".imported-",
             MarkerKind::Created => ".created-",
             MarkerKind::Mounted => ".mounted-",
+            MarkerKind::Exited => ".exited-",
         }
     }
 
@@ -74,7 +77,8 @@ impl Marker {
     pub(crate) fn read(path: PathBuf) -> Option<Marker> {
         let name = path.file_name()?.as_bytes();
         let rest = &name[..name.len().checked_sub(HASH_HEX_DIGITS)?];
-        let kinds = [MarkerKind::Imported, MarkerKind::Created, MarkerKind::Mounted];
+        let kinds =
+            [MarkerKind::Imported, MarkerKind::Created, MarkerKind::Mounted, MarkerKind::Exited];
         let (kind, neighbour) = kinds
             .into_iter()
             .find_map(|kind| Some((kind, rest.strip_suffix(kind.infix().as_bytes())?)))?;
@@ -144,7 +148,8 @@ pub(crate) fn markers_in(directory: &Path) -> impl Iterator<Item = Marker> + use
 
 /// What the markers of imports and of new databases in this directory mean.
 pub fn marked_in(directory: &Path) -> Vec<Marked> {
-    let markers = markers_in(directory).filter(|marker| marker.kind != MarkerKind::Mounted);
+    let markers = markers_in(directory)
+        .filter(|marker| matches!(marker.kind, MarkerKind::Imported | MarkerKind::Created));
     markers.map(|marker| marker.meaning()).collect()
 }
 

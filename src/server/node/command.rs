@@ -30,6 +30,7 @@ use super::admin::restore::RestoreHandler;
 use super::clients::limits::{self, LimitHitCounters};
 use super::datadir::admission::{StartPlace, check_kind, refuse_if_directory_is_missing};
 use super::datadir::identity::{self, IdentityError};
+use super::datadir::last_commit::LastCommitMark;
 use super::datadir::prepare::{PrepareError, PreparedDataDirectory};
 use super::datadir::salvage::SalvageHandler;
 use super::disk_space::{MaybeDiskFullError, retry_while_disk_full};
@@ -372,6 +373,7 @@ fn run_core(
     let begin = || begin(&config, process, formation, kept.take(), &on_locked, clock, log);
     let started = restore_trusted_time(retry_while_disk_full(&config, log, begin)?, &config);
     place.leave_markers(log);
+    let last_commit = LastCommitMark::new(&config.data);
     let StartedNode { data_directory: prepared, boot_id, core, raft_log } = started;
     let mut recorded_core = RecordedCore::new(core, &config, process, log.clone());
     let me = OwnIdentity::new(&config, boot_id, prepared.known.disk_uuid)?;
@@ -404,6 +406,10 @@ fn run_core(
     drop(starting);
     let exit = serve(parts, &mut recorded_core, inlet, &lasting.runtime)?;
     save_exit_files(&exit, &mut recorded_core, tables, &*prepared.disk, log);
+    // After a failure of the disk, the end of the file may not be on it.
+    if exit.is_durable || place.is_displaced() {
+        last_commit.write(&prepared);
+    }
     let has_order = salvage.has_stored_decision()
         || home.iter().any(|home| Records::read(home).is_new_database_ordered);
     if has_order && !exit.failed {

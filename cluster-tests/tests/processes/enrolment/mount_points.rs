@@ -54,12 +54,17 @@ fn the_guides_move_leaves_nothing_that_starts_without_the_disk() {
         hosts.type_in(0, &format!("mkdir site large; {}", set("site/shop.durus", "'stock'")));
         commit_once(&mut hosts, line, "first");
         hosts.refuses(0, &replace(directory), "is not a complete copy");
-        hosts.type_in(0, &format!("cp -a {directory}/. large"));
+        hosts.type_in(0, &format!("cp -a {directory}/. large; cp -a large stale"));
         commit_once(&mut hosts, line, "second");
         hosts.refuses(0, &replace(directory), "has commits that");
+        hosts.type_in(0, &format!("cp -a {directory}/. large; rm -f large/promise data.created-*"));
+        hosts.refuses(0, &replace(directory), "lacks promise");
         hosts.type_in(0, &format!("cp -a {directory}/. large; {}", replace(directory)));
-        assert!(hosts.type_in(0, &replace(directory)).contains("already"));
+        hosts.type_in(0, &replace(directory));
+        hosts.refuses(0, &replace(directory).replace("large", "stale"), "has commits that");
 
+        hosts.type_in(0, "mkdir empty");
+        hosts.refuses(0, &with_disk(directory, line).replace("large", "empty"), "mount its disk");
         // A changed file would be imported again.
         hosts.type_in(0, &set("site/shop.durus", "'changed'"));
         hosts.refuses(0, line, "is not mounted");
@@ -117,5 +122,34 @@ fn a_member_by_hand_starts_on_a_new_disk_but_not_without_one() {
         node.stop();
         hosts.refuses(0, BY_HAND, "is not mounted");
         hosts.type_in(0, "rm -r large; mkdir large");
+    }
+}
+
+#[test]
+fn a_single_node_reports_a_loss_only_in_a_copy_that_lacks_a_commit() {
+    for (line, directory) in [(PRODUCTION, SERVED), (BY_HAND, "data")] {
+        let Some(mut hosts) = Hosts::new() else { return };
+        let status = format!("packmaster status --check --data {directory}");
+        write_configuration(&hosts, 1);
+        hosts.type_in(0, "mkdir site");
+        commit_once(&mut hosts, line, "first");
+        let put_back = format!("rm -r {directory}; cp -a copy {directory}");
+        hosts.type_in(0, &format!("cp -a {directory} copy"));
+        let node = start(&mut hosts, 0, line);
+        hosts.type_in(0, &format!("packmaster ctl pack --wait --data {directory}"));
+        node.stop();
+
+        hosts.type_in(0, &put_back);
+        let node = start(&mut hosts, 0, line);
+        wait::until_ok("a good check", || hosts.attempt(0, &status));
+        hosts.type_in(0, &set("2972", "'second'"));
+        node.stop();
+
+        hosts.type_in(0, &put_back);
+        for _ in ["the start that finds it", "the next one"] {
+            let node = start(&mut hosts, 0, line);
+            hosts.refuses(0, &status, "an older copy of its directory");
+            node.stop();
+        }
     }
 }

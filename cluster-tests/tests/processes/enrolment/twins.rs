@@ -26,7 +26,7 @@ fn a_newer_twin_fails_the_check_until_it_replaces_the_node() {
     let Some(mut hosts) = after_a_run_of_the_copy(&set("2972", "'order'")) else { return };
     let _old = start(&mut hosts, 0, OLD_NODE);
     let (_, advice) = wait_for_problem(&hosts, "site", "has commits that this node lacks");
-    hosts.refuses(0, CHECK, "has run in place of");
+    hosts.refuses(0, CHECK, "is another directory of");
     let printed = hosts.type_in(0, &advice);
     let _new = start(&mut hosts, 0, after(&printed, "To start it: "));
     assert_eq!(hosts.type_in(0, &get("2972")), "order");
@@ -51,7 +51,7 @@ fn a_missing_twin_is_not_taken_for_an_older_one() {
     hosts.type_in(0, "mv large unmounted");
     let _old = start(&mut hosts, 0, OLD_NODE);
     let (_, advice) = wait_for_problem(&hosts, "site", "cannot be compared");
-    hosts.refuses(0, CHECK, "has run in place of");
+    hosts.refuses(0, CHECK, "is another directory of");
     hosts.type_in(0, after(&advice, "are not needed: "));
     wait_for_check(&hosts, "site");
 }

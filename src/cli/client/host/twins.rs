@@ -105,7 +105,9 @@ fn twins_at_addresses_of<'a>(entry: &Entry, all: &'a [Entry]) -> Vec<Twin<'a>> {
 fn choose_among(mut twins: Vec<Twin<'_>>) -> String {
     let title = printable(&twins[0].home.title());
     let path = |twin: &Twin<'_>| printable(&quoted(&twin.home.path().to_string_lossy()));
-    twins.sort_by_key(|twin| std::cmp::Reverse(twin.ends.last_change_us()));
+    twins.sort_by_key(|twin| {
+        std::cmp::Reverse(twin.ends.last_change().map(|change| change.time_us))
+    });
     let has_all = |twin: &&Twin<'_>| {
         twins.iter().all(|it| std::ptr::eq(it, *twin) || twin.ends.shows_all_of(&it.ends))
     };
@@ -116,7 +118,10 @@ fn choose_among(mut twins: Vec<Twin<'_>>) -> String {
     };
     let Some(best) = twins.iter().filter(has_all).max_by_key(use_of) else {
         let line = |twin: &Twin<'_>| {
-            let time = twin.ends.last_change_us().map_or("unknown".into(), rfc3339_whole_seconds);
+            let time = twin
+                .ends
+                .last_change()
+                .map_or("unknown".into(), |change| rfc3339_whole_seconds(change.time_us));
             format!("\n  {}  # in {}; last change: {time}", start_command(twin.home), path(twin))
         };
         return format!(

@@ -2,7 +2,7 @@
 
 use std::io::ErrorKind;
 use std::net::TcpListener;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, anyhow, ensure};
@@ -110,11 +110,7 @@ fn join_cluster(args: &Args) -> Result<()> {
     }
     let home = match &token {
         Some(token) => directory_for_token(token, args)?,
-        None => host::find_directory(args.data.as_deref(), Purpose::Start).map_err(|why| {
-            anyhow!(
-                "a new node needs a token, which `packmaster invite` prints. Without one, {why}"
-            )
-        })?,
+        None => directory_without_token(args.data.as_deref())?,
     };
     if args.service && args.data.is_none() {
         service::refuse_temporary_place(&home)?;
@@ -127,6 +123,15 @@ fn join_cluster(args: &Args) -> Result<()> {
         _ => set_up_and_start_node(&home, token.as_ref(), args),
     };
     started.inspect_err(|_| remove_unused_new_dirs(&created))
+}
+
+fn directory_without_token(given: Option<&Path>) -> Result<EnrolmentDirectory> {
+    if let Some(home) = given.map(EnrolmentDirectory::new).transpose()? {
+        refuse_unusable_directory(&home)?;
+    }
+    host::find_directory(given, Purpose::Start).map_err(|why| {
+        anyhow!("a new node needs a token, which `packmaster invite` prints. Without one, {why}")
+    })
 }
 
 /// Chooses the directory: the given one, or one that this member or proxy already has on this host, or a new one.

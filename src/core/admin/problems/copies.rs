@@ -66,13 +66,10 @@ pub(super) fn find_newer_directories(facts: &Facts<'_>) -> Vec<Finding> {
                     "shows the state of that directory. Only if it is gone for good, or its commits are not needed: \
                      rm {record}"
                 );
-                (
-                    "cannot be compared with it now",
-                    run(format!("packmaster status --data {path}"), why),
-                )
+                ("cannot be compared now", run(format!("packmaster status --data {path}"), why))
             }
         };
-        let text = format!("{path} has run in place of {own}, and {commits}.");
+        let text = format!("{path} is another directory of the node in {own}, and {commits}.");
         Some(Finding::new(text, advice).advise_first())
     })
 }

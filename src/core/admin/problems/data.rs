@@ -126,10 +126,16 @@ pub(super) fn find_lost_transactions(facts: &Facts<'_>) -> Vec<Finding> {
 }
 
 fn describe_lost_end(name: &str, LostEnd { after_seq, bytes, .. }: LostEnd) -> Finding {
-    let text = format!(
-        "{name} started with a data file that was truncated, or replaced by an older copy: any commits that it had \
-         after seq {after_seq} ({bytes} bytes or more) are LOST."
-    );
+    let text = match bytes {
+        0 => format!(
+            "{name} started in an older copy of its directory: its last commits are LOST, unless another disk has \
+             them. If the wrong disk is mounted, stop the node, and mount the right one."
+        ),
+        _ => format!(
+            "{name} started with a data file that was truncated, or replaced by an older copy: any commits that it had \
+             after seq {after_seq} ({bytes} bytes or more) are LOST."
+        ),
+    };
     let why = "if a backup or an archive has those commits: shows what a restore would change. It would discard the \
         commits since that start";
     Finding::new(text, ctl("restore --from BACKUP --dry-run", why)).about(name)

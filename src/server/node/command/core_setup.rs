@@ -21,6 +21,7 @@ use super::NodeError;
 use crate::config::{Config, memory};
 use crate::disk::HashBehind;
 use crate::node::datadir::identity::{self, IdentityError, mark_first_start_complete, new_boot_id};
+use crate::node::datadir::last_commit::LastCommitMark;
 use crate::node::datadir::prepare::{PrepareError, PreparedDataDirectory, lock, prepare_locked};
 use crate::node::datadir::salvage::ChecksumFileBackup;
 use crate::node::datadir::stock_writes;
@@ -71,6 +72,9 @@ pub(in crate::node) fn begin(
     let mut prepared = prepare_locked(locked, config, new_disk, log)?;
     prepared.imported = imported.or(prepared.imported);
     reserve::create(&*prepared.disk).map_err(PrepareError::Disk)?;
+    LastCommitMark::new(&config.data)
+        .record_loss_if_missing(&prepared, log)
+        .map_err(PrepareError::Disk)?;
     let boot_id = new_boot_id()?;
     let setup = build_core_setup(config, process, &prepared, boot_id, forming, log);
     let checksums = ChecksumFileBackup::read(&*prepared.disk);

@@ -8,7 +8,7 @@ use crate::config::Config;
 use crate::enrolment::creation_mark::CreationMark;
 use crate::enrolment::home::EnrolmentDirectory;
 use crate::enrolment::kind::{DirectoryKind, End, Replacement};
-use crate::enrolment::{self, mount_mark, refuse, twin};
+use crate::enrolment::{self, copy, mount_mark, refuse, twin};
 use crate::runtime::process_info::IN_PLAYGROUND;
 use crate::system::{normalise_path, parent};
 
@@ -17,21 +17,33 @@ pub(in crate::node) struct StartPlace {
     home: EnrolmentDirectory,
     /// The node's configuration, if that is not the one of `serve` or `join`.
     configuration_by_hand: Option<PathBuf>,
-    /// None for a node that never creates an empty database by itself.
+    /// None for a node that never creates a database by itself.
     creation_mark: Option<CreationMark>,
+    /// An import leaves a marker of its own.
+    imports_by_hand: bool,
 }
 
 impl StartPlace {
     pub fn new(config: &Config, file: &Path) -> enrolment::Result<StartPlace> {
         if let Some(home) = EnrolmentDirectory::from_node_config(config) {
             let creation_mark = CreationMark::of_served(&home).filter(|_| config.join.is_none());
-            return Ok(StartPlace { home, configuration_by_hand: None, creation_mark });
+            return Ok(StartPlace {
+                home,
+                configuration_by_hand: None,
+                creation_mark,
+                imports_by_hand: false,
+            });
         }
         let home = EnrolmentDirectory::new(&config.data)?;
         let file = normalise_path(file).unwrap_or_else(|_| file.to_owned());
-        let creates = config.members.len() == 1 && config.join.is_none() && config.import.is_none();
-        let creation_mark = creates.then(|| CreationMark::by_hand(home.path(), &file));
-        Ok(StartPlace { home, configuration_by_hand: Some(file), creation_mark })
+        let creates = config.members.len() == 1 && config.join.is_none();
+        let creation_mark = creates.then(|| CreationMark::by_hand(home.path(), Some(&file)));
+        Ok(StartPlace {
+            home,
+            configuration_by_hand: Some(file),
+            creation_mark,
+            imports_by_hand: config.import.is_some(),
+        })
     }
 
     /// Like [`check_kind`], and also refuses a directory that has lost its database.
@@ -48,13 +60,22 @@ impl StartPlace {
         Ok(end)
     }
 
+    /// Whether the path leads elsewhere than to the directory that this process has locked.
+    pub fn is_displaced(&self) -> bool {
+        crate::bound_fs::check(self.home.path()).is_err()
+    }
+
     /// Call this once the directory has a database. A playground is temporary, and leaves nothing.
     pub fn leave_markers(&self, log: &Logger) {
         if std::env::var_os(IN_PLAYGROUND).is_some() {
             return;
         }
         mount_mark::mark_present_disk(self.home.path(), self.configuration_by_hand.as_deref());
-        if let Some(Err(error)) = self.creation_mark.as_ref().map(CreationMark::write) {
+        let mark = self.creation_mark.as_ref().filter(|_| !self.imports_by_hand);
+        // The configuration of a first node may still list it alone. Its members keep it from starting over.
+        if self.configuration_by_hand.is_some() && copy::has_other_members(&self.home) {
+            self.creation_mark.iter().for_each(CreationMark::remove);
+        } else if let Some(Err(error)) = mark.map(CreationMark::write) {
             info!(log, "if the data directory is lost, the next start may create an empty database"; "why" => %error);
         }
         if self.configuration_by_hand.is_none() {

@@ -113,14 +113,11 @@ impl ImportMarkerFile {
     }
 
     fn compare_with_file(&self, marker_path: &Path) -> MarkMatch {
-        let marker = Marker::read(marker_path.to_owned());
-        match file_size_and_mtime_line(&self.file) {
-            _ if matches!(marker_path.try_exists(), Ok(false)) => MarkMatch::Nothing,
-            None => MarkMatch::Same,
-            Some(version) if marker.is_some_and(|marker| marker.has_line(&version)) => {
-                MarkMatch::Same
-            }
-            Some(_) => MarkMatch::Other,
+        match (Marker::read(marker_path.to_owned()), file_size_and_mtime_line(&self.file)) {
+            (None, _) if matches!(marker_path.try_exists(), Ok(false)) => MarkMatch::Nothing,
+            (Some(_), None) => MarkMatch::Same,
+            (Some(marker), Some(version)) if marker.has_line(&version) => MarkMatch::Same,
+            _ => MarkMatch::Other,
         }
     }
 

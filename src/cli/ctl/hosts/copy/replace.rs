@@ -10,8 +10,10 @@ use anyhow::{Context, Result, bail, ensure};
 use packmaster_core::admin::model::Status;
 use packmaster_core::admin::problems::{DIRECTORY_COPIED_CODE, ORIGINAL_MISSING_CODE};
 use packmaster_core::control::ARCHIVE_URL;
+use packmaster_core::datadir::identity;
 use packmaster_core::datadir::orphans::ORPHANS_DIRECTORY;
 use packmaster_core::next_step::quoted;
+use packmaster_core::storage::promise;
 use packmaster_server::disk::posix::DirLock;
 use packmaster_server::enrolment::commits::{Evidence, has_all_commits};
 use packmaster_server::enrolment::home::EnrolmentDirectory;
@@ -27,6 +29,10 @@ use crate::client::process;
 use crate::client::units::SystemdUnit;
 use crate::tools::command_line_with_flag;
 use crate::tools::setup::service;
+
+/// A single node does not recover from the loss of these files. The Raft log and the data are read.
+const NEEDED_FILES: [&str; 5] =
+    [promise::NAME, identity::NAME, "packmaster.toml", "tls/ca.pem", "tls/key.pem"];
 
 /// An original that cannot start while this exists.
 pub(super) struct StoppedOriginal<'a> {
@@ -121,6 +127,14 @@ pub(super) fn check<'a>(
         "{path} is an incomplete copy: its Raft log is missing or damaged. Nothing is replaced. Copy {from} again, \
          into a new directory"
     );
+    let is_lacking =
+        |name: &&str| original.path().join(name).exists() && !home.path().join(name).exists();
+    if let Some(name) = NEEDED_FILES.into_iter().find(is_lacking) {
+        bail!(
+            "{path} is an incomplete copy: it lacks {name}. Nothing is replaced. Copy {from} again, into a new \
+             directory"
+        );
+    }
     let evidence = has_all_commits(home, original);
     let anyway = command_line_with_flag("--accept-loss");
     let may_have_own_commits = || {

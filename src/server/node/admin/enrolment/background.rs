@@ -151,7 +151,7 @@ fn warn_of_new_problems(report: &EnrolmentReport, previous: &EnrolmentReport, lo
             "file" => &report.original_used);
     }
     if let Some(twin) = report.twin.as_ref().filter(|_| previous.twin.is_none()) {
-        warn!(log, "another directory has run in place of this node, and may have commits that this node lacks: see \
+        warn!(log, "another directory of this node may have commits that this node lacks: see \
             `packmaster status`"; "directory" => &twin.path);
     }
     if report.key_error != previous.key_error && !report.key_error.is_empty() {
