@@ -67,7 +67,8 @@ impl CreationMark {
         };
         super::refuse(format!(
             "the database in {} is gone: mount its disk, put its files back, or restore a backup as guides/backup.md \
-             describes. Only if other members have the data, or to start over with an empty database: rm {}",
+             describes. A node may start over if other members have the data, and then fetches it. To start over with \
+             an empty database: rm {}",
             self.data.display(),
             quoted(&marker.to_string_lossy())
         ))

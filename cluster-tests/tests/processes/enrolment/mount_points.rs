@@ -48,7 +48,8 @@ fn commit_once(hosts: &mut Hosts, line: &str, value: &str) -> String {
 
 #[test]
 fn the_guides_move_leaves_nothing_that_starts_without_the_disk() {
-    for (line, directory) in [(PRODUCTION, SERVED), (BY_HAND, "data")] {
+    let kinds = [(PRODUCTION, SERVED, "Mount the disk"), (BY_HAND, "data", "mount its disk")];
+    for (line, directory, advice) in kinds {
         let Some(mut hosts) = Hosts::new() else { return };
         write_configuration(&hosts, 1);
         hosts.type_in(0, &format!("mkdir site large; {}", set("site/shop.durus", "'stock'")));
@@ -64,7 +65,7 @@ fn the_guides_move_leaves_nothing_that_starts_without_the_disk() {
         hosts.refuses(0, &replace(directory).replace("large", "stale"), "has commits that");
 
         hosts.type_in(0, "mkdir empty");
-        hosts.refuses(0, &with_disk(directory, line).replace("large", "empty"), "mount its disk");
+        hosts.refuses(0, &with_disk(directory, line).replace("large", "empty"), advice);
         // A changed file would be imported again.
         hosts.type_in(0, &set("site/shop.durus", "'changed'"));
         hosts.refuses(0, line, "is not mounted");
