@@ -27,6 +27,8 @@ pub(super) struct Process {
     /// Duration of the present round. The core may have decided on a message this much earlier, since messages leave at
     /// the end of the round.
     pub(super) round_us: u64,
+    /// The true time of the core's last step. A short round delays nothing else, so this may be ahead of the world.
+    pub(super) stepped_us: u64,
     pub(super) wake_at: Option<u64>,
     pub(super) tasks: Vec<(u64, DiskTask)>,
     /// Number of tasks that are being written. Later tasks wait until all of these are done, as in `runtime::threads`.
@@ -42,6 +44,14 @@ pub(super) struct Process {
     pub(super) conns: BTreeMap<u64, usize>,
     /// What has arrived on connections that the node does not read at present.
     pub(super) unread: BTreeMap<u64, Vec<ClientInput>>,
+}
+
+impl Process {
+    /// The true time for the next step of the core, whose clock must not go back.
+    pub(super) fn advance_to(&mut self, now: u64) -> u64 {
+        self.stepped_us = self.stepped_us.max(now);
+        self.stepped_us
+    }
 }
 
 pub(super) struct Host {

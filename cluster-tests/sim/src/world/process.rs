@@ -253,6 +253,7 @@ impl World {
             inbox: VecDeque::new(),
             busy: false,
             round_us: 0,
+            stepped_us: 0,
             wake_at: None,
             tasks: Vec::new(),
             batch: 0,

@@ -72,7 +72,7 @@ impl World {
             if let Input::Admin { message, .. } = &input {
                 self.askers.taken(message.id, process.core.seen(message));
             }
-            let at = clocks.at(now + round.took_us, started_us);
+            let at = clocks.at(process.advance_to(now + round.took_us), started_us);
             // A real round may end after any input, since it takes only what has arrived.
             let next = process.inbox.front().filter(|_| !self.rng.chance(ROUND_ENDS_PERMILLE));
             let poll = input.poll_before(next);
@@ -116,7 +116,7 @@ impl World {
             ));
             panic!("violated Liveness: node {} has {} actions in one round", node + 1, out.len());
         }
-        let at = clocks.at(now + round.took_us, started_us);
+        let at = clocks.at(process.advance_to(now + round.took_us), started_us);
         if at.mono_us >= process.core.deadline() {
             round.step(process, at, Input::Tick, PollTiming::Now, &mut out);
             if let Some(watch) = &mut self.idle_watch {
