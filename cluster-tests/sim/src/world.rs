@@ -85,6 +85,8 @@ use super::{Counts, Options};
 
 /// No run should have this many events.
 const EVENTS_MAX: u64 = 3_000_000;
+/// In most worlds, a longer commit is not repeated without a question.
+const SENT_AGAIN_BYTES_MAX: u64 = 2 << 10;
 
 /// How many of the messages that lead to a decision are late, and by how much.
 #[derive(Clone, Copy, Default)]
@@ -207,6 +209,8 @@ impl World {
         let mut rng = Rng::new(seed);
         let nodes = options.nodes + options.spares;
         let drifts = rng.chance(400);
+        let short_pieces =
+            seed.is_multiple_of(3) && !options.has_real_sizes && options.busy.is_none();
         let hosts: Vec<Host> = (0..nodes)
             .map(|index| Host {
                 medium: Medium::new(rng.number()),
@@ -319,15 +323,14 @@ impl World {
                 None => 64 << (seed % 4),
             },
             record_cache_bytes: [0, 1 << 20, 1 << 10][(seed % 3) as usize],
-            short_pieces: seed.is_multiple_of(3)
-                && !options.has_real_sizes
-                && options.busy.is_none(),
+            short_pieces,
             asked_commits: BTreeMap::new(),
             payload: (options.differing_files || seed % 5 == 4)
                 .then(|| (seed as usize / 5 % options.data_nodes(), first_files::first_file(seed))),
             small_commit_max: match options.physics {
                 Some(_) => SMALL_COMMIT_BYTES_MAX / SCALE,
-                None => [0, 250, SMALL_COMMIT_BYTES_MAX][(seed % 8).min(2) as usize],
+                None if short_pieces => 0,
+                None => [0, 250, SENT_AGAIN_BYTES_MAX][(seed % 8).min(2) as usize],
             },
             commands: BTreeSet::new(),
             raft_leaders: BTreeMap::new(),
@@ -591,9 +594,10 @@ impl World {
         self.hosts.get(node).is_none_or(|host| host.out.is_none())
     }
 
-    /// Larger commits are not repeated without asking whether they have arrived.
+    /// Larger commits are not repeated without asking whether they have arrived. That question must not overtake its
+    /// commit, so this is never below `small_commit_max`.
     fn sent_again_bytes_max(&self) -> u64 {
-        if self.short_pieces { 0 } else { 2 << 10 }
+        if self.short_pieces { self.small_commit_max } else { SENT_AGAIN_BYTES_MAX }
     }
 
     fn process(&mut self, node: usize) -> &mut Process {

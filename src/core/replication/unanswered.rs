@@ -181,7 +181,7 @@ impl PendingMasterRequests {
         self.open.retain(|id, open| {
             let is_due = match open.sent {
                 _ if postponed.contains(id) => false,
-                None => true,
+                None => earlier_commits || !open.may_be_stored_before(epoch),
                 Some((to, at)) if to == epoch => now.since_ms(at) >= ASK_AGAIN_MS,
                 Some(_) => earlier_commits || !matches!(open.ask, RequestToMaster::Commit(_)),
             };

@@ -30,6 +30,8 @@ pub(super) struct UnansweredRequest {
     invited_in: Option<Epoch>,
     /// The epoch in which the records were last sent, until that has ended.
     records_sent_in: Option<Epoch>,
+    /// The epoch in which the records were first sent.
+    records_first_sent_in: Option<Epoch>,
     pub failed_master_count: u32,
 }
 
@@ -42,6 +44,7 @@ impl UnansweredRequest {
             is_outcome_query_sent: false,
             invited_in: None,
             records_sent_in: None,
+            records_first_sent_in: None,
             failed_master_count: 0,
         }
     }
@@ -83,6 +86,7 @@ impl UnansweredRequest {
             };
         }
         self.records_sent_in = Some(to.epoch);
+        self.records_first_sent_in.get_or_insert(to.epoch);
         if is_long && to.takes_drafts {
             let drafted =
                 ForwardedCommit { form: CommitForm::ToBeDrafted, ..ForwardedCommit::clone(commit) };
@@ -100,6 +104,11 @@ impl UnansweredRequest {
             self.sent = None;
             self.invited_in = Some(epoch);
         }
+    }
+
+    /// Whether this is a commit that may be in the history before the start of this epoch.
+    pub fn may_be_stored_before(&self, epoch: Epoch) -> bool {
+        self.records_first_sent_in.is_some_and(|sent_in| sent_in < epoch)
     }
 
     pub fn mark_as_unsent(&mut self) {

@@ -243,6 +243,21 @@ fn a_commit_that_a_dead_master_has_stored_is_acknowledged_by_the_next_one() {
 /// Regression: a slow line carried one commit once for each epoch, and once for each question that
 /// had waited behind a copy.
 #[test]
+fn a_commit_that_an_earlier_master_has_missed_waits_for_the_epoch_start() {
+    let (mut node, _) = with_unsent_commit();
+    let is_commit = |ask: &RequestToMaster| matches!(ask, RequestToMaster::Commit(_));
+    let DurusClientHandler { master_requests: requests, sessions, .. } = &mut node.clients;
+    let (id, _) = requests.iter().find(|(_, ask)| is_commit(ask)).unwrap();
+    requests.take_due(Epoch(4), true, 0, sessions, at(5));
+    requests.on_answer(Epoch(4), id, MasterAnswer::RegisterFirst, sessions, &mut Vec::new());
+    let mut is_sent = |has_epoch_start| {
+        let due = requests.take_due(Epoch(5), has_epoch_start, 0, sessions, at(6));
+        due.iter().any(|(_, ask)| is_commit(ask))
+    };
+    assert!(!is_sent(false) && is_sent(true));
+}
+
+#[test]
 fn a_large_commit_is_sent_again_only_if_its_last_copy_is_missing() {
     let (mut node, _) = with_unsent_commit();
     let is_commit = |ask: &RequestToMaster| matches!(ask, RequestToMaster::Commit(_));
