@@ -153,6 +153,8 @@ pub struct Ledger {
     raft: raft::RaftLogs,
     /// Every transaction that was ever durable on a disk, by its chain.
     pub txs: BTreeMap<Hash, Tx>,
+    /// Seq and data hash of the commits that were announced under a chain which no disk had yet, by that chain.
+    announced: BTreeMap<Hash, (u64, Hash)>,
     /// The objects of each base, by the chain of its seal.
     pub bases: BTreeMap<Hash, BTreeMap<u64, Object>>,
     masters: BTreeMap<u64, (u64, u64)>,
@@ -378,6 +380,11 @@ impl Ledger {
                         tx.seq
                     );
                 }
+                assert!(
+                    self.announced.remove(&tx.chain).is_none_or(|it| it == (tx.seq, tx.data_hash)),
+                    "violated ChainMatch: the chain at seq {} was announced for another transaction",
+                    tx.seq
+                );
                 let fresh = !self.txs.contains_key(&tx.chain);
                 if fresh && tx.kind == Kind::EpochStart {
                     starts.push(tx.chain);

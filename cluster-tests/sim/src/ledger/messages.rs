@@ -314,7 +314,27 @@ impl Ledger {
         let commit = append.commit.as_ref().expect("an append has a commit position");
         if commit.chain.len() == 20 && commit.seq > 0 {
             let chain: Hash = commit.chain[..].try_into().expect("20 bytes");
+            let chain = self.durable_chain(from, append.generation, commit.seq, chain);
             self.claim(from, append.epoch, commit.seq, chain);
+        }
+    }
+
+    /// A master that has just changed its generation names a commit by its new chain, although only the file of the
+    /// previous generation has it yet. Then this is the chain in that file.
+    fn durable_chain(&mut self, node: usize, generation: u64, seq: u64, chain: Hash) -> Hash {
+        let view = &self.disks[node];
+        let current = view.current.and_then(|number| view.files.get(&number));
+        let previous = current.filter(|file| file.generation + 1 == generation);
+        match previous.and_then(|file| file.at(seq)) {
+            Some(earlier) if !self.txs.contains_key(&chain) => {
+                self.announced.insert(chain, (seq, self.txs[&earlier].data_hash));
+                *self
+                    .sometimes
+                    .entry("commit announced before its flip is durable")
+                    .or_default() += 1;
+                earlier
+            }
+            _ => chain,
         }
     }
 

@@ -95,3 +95,30 @@ scenario!(
         cluster.require(!is_told(cluster), "violated WrongBaseIsTold: the problem does not end");
     }
 );
+
+scenario!(
+    /// The voter has told its learner of a commit by its chain in the next generation, which no disk has yet. The file
+    /// of the previous generation has the commit.
+    #[seeds(4, may_miss = 0)]
+    fn a_sole_voter_loses_its_power_just_after_its_flip(setup: &mut Setup) {
+        let cluster = setup.start_voter_and_learner();
+        let is_announced = |cluster: &Scenario| {
+            cluster.ledger().sometimes.contains_key("commit announced before its flip is durable")
+        };
+        for _ in 0..60 {
+            cluster.keep_committing(2);
+            let generation = cluster.generation();
+            cluster.start_pack();
+            cluster.wait_until("the pack ends", |cluster| {
+                is_announced(cluster) || cluster.generation() > generation
+            });
+            if is_announced(cluster) {
+                break;
+            }
+        }
+        cluster.expect("a commit is announced by a new chain", is_announced(cluster));
+        cluster.power_off_for(VOTER, millis(10));
+        cluster.commit(2);
+        cluster.wait_for_equal_files();
+    }
+);
