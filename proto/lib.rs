@@ -2,6 +2,7 @@
 //!
 //! This crate is a part of the program `packmaster`, and promises no stable interface.
 
+pub mod numbers;
 mod recorded;
 mod replacements;
 

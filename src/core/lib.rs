@@ -39,4 +39,5 @@ pub mod types;
 pub mod versions;
 pub mod work;
 
+pub use plausible::{AMOUNT_MAX, clamp_heartbeat};
 pub use policy::{disk_space, gain};

@@ -7,6 +7,8 @@
 //! come near it. A node that was away for long recovers by itself: the Raft log and the chains bring its state forward,
 //! and these are not limited by what it has.
 //!
+//! Before that, [`clamp_heartbeat`] limits the sizes, counts, generations, rates and times of a heartbeat.
+//!
 //! | message and field | believed if |
 //! | --- | --- |
 //! | `RaftMessage.term` | at most [`TERM_AHEAD_MAX`] above this node's term |
@@ -24,6 +26,7 @@
 //! | `PeerView.acked_seq`, `.promised`, `.disk_uuid` about this node | see "claims"; the sender must have that seq itself |
 //! | `Beat.raft_applied`, `.raft_voters` | until the next heartbeat of the same node |
 //! | `Beat.outrun`, `.pace_bytes` | until the next heartbeat of the same node; they only decide how long the leader waits for it |
+//! | `NodeReport.state_for_new_disk` | like the data of a Raft snapshot; it is only shown |
 //! | `Append.commit` | its chain is in the file; or, up to what the append verifies, at most [`SEQ_AHEAD_MAX`] ahead |
 //! | `Append.acknowledged_seq` | at most [`SEQ_AHEAD_MAX`] after what this node and the master's heartbeat have |
 //! | `Append.prev`, `AppendReply` tips and points, `CommonPoint`, `Probe`, `ProbeReply.match` | the chain is in this node's file |
@@ -53,12 +56,15 @@
 //! over [`CLAIM_DURATION_MS_MIN`] and has not said otherwise in between. A peer that is right repeats it with every
 //! heartbeat.
 
+mod clamp;
+
 use std::collections::BTreeMap;
 use std::fmt;
 
 use packmaster_proto::control::OddityKind;
 use serde::{Deserialize, Serialize};
 
+pub use self::clamp::{AMOUNT_MAX, clamp_heartbeat};
 use crate::types::{NodeId, Now};
 
 /// Greatest distance above this node's term.

@@ -190,7 +190,7 @@ fn node_status(view: &ClusterView, member: &Member) -> NodeStatus {
         suspect: quarantined.clone(),
         quarantined,
         failing: non_empty(&beat.failing),
-        stopped: non_empty(&beat.stopped),
+        stopped: view.why_stopped(id).map(str::to_owned),
         fetched_bytes: beat.report().fetched_bytes,
         repair_bytes: beat.report().repair_bytes,
         rebase: non_empty(&beat.report().rebase),
@@ -403,9 +403,8 @@ fn is_data_or_raft_voter(view: &ClusterView, id: u64) -> bool {
 
 /// A node's most important state, for people. Long reasons are shortened; other fields and the advice are complete.
 fn node_state_text(view: &ClusterView, id: NodeId) -> String {
-    let stopped = view.beat(id).map_or("", |beat| beat.stopped.as_str());
-    if !stopped.is_empty() && id != view.own {
-        return format!("stopped: {stopped}");
+    if let Some(why) = view.why_stopped(id).filter(|_| id != view.own) {
+        return format!("stopped: {why}");
     }
     if view.other_disks.contains_key(&id) || (id == view.own && view.awaits_admission()) {
         return NEW_DISK_STATE.to_owned();

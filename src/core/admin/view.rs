@@ -129,6 +129,12 @@ impl ClusterView {
         })
     }
 
+    /// Why the member's last process has ended. That is of no interest once the member runs on another disk.
+    pub(super) fn why_stopped(&self, id: NodeId) -> Option<&str> {
+        let runs_again = self.other_disks.contains_key(&id) && !mutant!(StopOutlivesDisk);
+        Some(self.beat(id)?.stopped.as_str()).filter(|why| !why.is_empty() && !runs_again)
+    }
+
     /// How often elections have interrupted the pack that is in progress or about to start again.
     pub(super) fn pack_interruption_count(&self) -> usize {
         let is_wanted = self.state.pack.is_some() || !self.state.pack_again.is_empty();

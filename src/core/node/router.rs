@@ -552,7 +552,12 @@ impl Core {
 
     // ---- other nodes ----
 
-    fn on_peer(&mut self, from: NodeId, from_disk: [u8; 16], message: PeerMessage) {
+    fn on_peer(&mut self, from: NodeId, from_disk: [u8; 16], mut message: PeerMessage) {
+        if let Some(Kind::Beat(beat)) = &mut message.kind
+            && !mutant!(HeartbeatUnclamped)
+        {
+            crate::plausible::clamp_heartbeat(beat);
+        }
         match members::admit_peer_message(from, from_disk, message, &mut self.cx) {
             Ok(message) => self.route_peer_message(from, message),
             Err(IgnoreReason::OtherDisk) => self.heartbeat_sender.log_unknown_disk(from, &self.cx),

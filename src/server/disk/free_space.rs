@@ -9,16 +9,21 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
+use packmaster_core::AMOUNT_MAX;
 use rustix::fs::{Mode, OFlags, StatVfs, open, statfs, statvfs, syncfs};
 
-/// What counts as free on a file system without a size. Sums with it do not overflow, also not in JSON.
-const UNLIMITED_BYTES: u64 = 1 << 50;
+/// The most that counts as free, as on a file system without a size. Sums with it do not overflow, also not in JSON.
+const UNLIMITED_BYTES: u64 = AMOUNT_MAX / 4;
 /// How often the figures of Btrfs are read while they keep changing.
 const READINGS_MAX: usize = 4;
 
 /// The bytes that the file system reports as free for this user.
 pub fn available_bytes(stat: &StatVfs) -> u64 {
-    if stat.f_blocks == 0 { UNLIMITED_BYTES } else { stat.f_bavail.saturating_mul(stat.f_frsize) }
+    if stat.f_blocks == 0 {
+        return UNLIMITED_BYTES;
+    }
+    // Some network file systems report exabytes.
+    stat.f_bavail.saturating_mul(stat.f_frsize).min(UNLIMITED_BYTES)
 }
 
 fn is_btrfs(dir: &Path) -> bool {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use packmaster_core::clamp_heartbeat;
 use packmaster_proto::control::peer_message::Kind as Message;
 use packmaster_proto::control::{Beat, Elect, FenceReport, PeerMessage, QuarantineCause, Rejoined};
 use packmaster_proto::replication as pb;
@@ -40,6 +41,10 @@ impl Ledger {
             Some(Message::AppendReply(reply)) if reply.matched => self.on_ack(from, reply),
             Some(Message::FenceReport(report)) => self.on_report(from, report),
             Some(Message::Beat(beat)) => {
+                // A node may pass on what it was told.
+                if !self.disks[from].deceived {
+                    check_is_not_clamped(from, beat);
+                }
                 self.is_unheard(from, (lived_us, round_us), beat);
                 self.on_heartbeat(from, beat);
             }
@@ -501,6 +506,13 @@ impl Ledger {
             from + 1
         );
     }
+}
+
+/// Checks that the receiver gets the numbers that a sound node sends.
+fn check_is_not_clamped(from: usize, beat: &Beat) {
+    let mut clamped = beat.clone();
+    clamp_heartbeat(&mut clamped);
+    assert!(clamped == *beat, "node {} sends a number above its limit: {beat:?}", from + 1);
 }
 
 /// Whether a message is a vote, a position that counts for an election, an acknowledgement, or a confirmation for a

@@ -21,6 +21,7 @@ macro_rules! scenario {
     };
 }
 
+mod extreme_numbers;
 mod five_nodes;
 mod forks;
 mod full_disks;
@@ -29,6 +30,7 @@ mod local;
 mod losses;
 mod members;
 mod memory;
+mod new_disks;
 mod packs;
 mod quarantine;
 mod repeats;
@@ -72,6 +74,9 @@ pub fn story_for(mutant: Mutant) -> Option<Story> {
             leftovers::a_file_with_a_commit_that_no_node_has_is_set_aside
         }
         M::StaleLinkFollowed => leftovers::a_link_that_was_put_back_is_corrected,
+        M::HeartbeatUnclamped => extreme_numbers::extreme_numbers_in_heartbeats_overflow_nothing,
+        M::WholeHistoryRepeated => new_disks::a_disk_that_waits_for_its_admission_costs_little,
+        M::StopOutlivesDisk => new_disks::a_new_disk_in_place_of_a_full_one_is_admitted,
         M::WrongBuilderStays => packs::a_master_that_finds_its_base_wrong_hands_over,
         M::AllTakesCommitsWithMost => status::durability_all_takes_no_commits_without_a_voter,
         M::NeededVoterLeaves => members::a_needed_voter_stays_until_the_absent_one_is_removed,

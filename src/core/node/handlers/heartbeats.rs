@@ -250,11 +250,23 @@ impl HeartbeatSender {
                 && cx.raft.driver().is_leader()
                 && members::unexpected_disk_of(peer, cx).is_some()
             {
-                report.state_for_new_disk = cx.control.to_protobuf().encode_to_vec().into();
+                report.state_for_new_disk = state_for_new_disk(cx);
             }
             cx.send(peer, Kind::Beat(Box::new(beat)));
         }
     }
+}
+
+/// The state without its older decisions and generations. Each report has it until an operator admits the disk.
+fn state_for_new_disk(cx: &Context) -> Bytes {
+    const DECISIONS: usize = 12;
+    const GENERATIONS: usize = 4;
+    let mut state = cx.control.to_protobuf();
+    if !mutant!(WholeHistoryRepeated) {
+        state.history.drain(..state.history.len().saturating_sub(DECISIONS));
+        state.generations.drain(..state.generations.len().saturating_sub(GENERATIONS));
+    }
+    state.encode_to_vec().into()
 }
 
 fn report_interval_ms(cx: &Context) -> u64 {

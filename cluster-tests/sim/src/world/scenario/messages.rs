@@ -109,6 +109,13 @@ impl Scenario {
         }
     }
 
+    /// Delivers a copy that the story has changed, at once.
+    pub fn deliver_forged(&mut self, copy: MessageCopy) {
+        self.world.ledger.is_deceived(copy.0.to, &copy.0.message);
+        self.deliver_after(Duration::ZERO, vec![copy]);
+        self.pass(Duration::from_micros(1));
+    }
+
     fn take_held(&mut self) -> Vec<MessageInFlight> {
         self.hooks().messages.holds = None;
         std::mem::take(&mut self.hooks().messages.held)
@@ -168,6 +175,8 @@ pub enum MessageKind {
     CommonPoints,
     /// Requests for a part of another node's file.
     Fetches,
+    /// Heartbeats that have a report.
+    Heartbeats,
 }
 
 impl MessageKind {
@@ -190,6 +199,7 @@ impl MessageKind {
                 matches!(command, Some(Command::PackBase(_) | Command::PackReady(_)))
             }
             (MessageKind::Forwarded, Some(Kind::AdminForward(_))) => true,
+            (MessageKind::Heartbeats, Some(Kind::Beat(beat))) => beat.report.is_some(),
             (MessageKind::Raft, Some(Kind::Raft(_))) => true,
             _ => false,
         }

@@ -97,6 +97,11 @@ impl Setup {
 
     // ---- for stories ----
 
+    /// For a story that makes random choices of its own.
+    pub fn seed(&self) -> u64 {
+        self.seed
+    }
+
     /// Adds a spare host, and makes the checkers expect that members change.
     pub fn changing_members(&mut self) -> &mut Setup {
         self.options.spares = 1;

@@ -1,0 +1,38 @@
+//! A member runs on a disk that is not admitted yet.
+
+use packmaster_sim::scenario::{Setup, millis, seconds};
+
+scenario!(
+    /// The leader tells that disk the state of the cluster, whose history is long.
+    #[seeds(2, may_miss = 0)]
+    fn a_disk_that_waits_for_its_admission_costs_little(setup: &mut Setup) {
+        let cluster = setup.start_voters(3);
+        cluster.commit(3);
+        cluster.fill_raft_log_to(cluster.raft_index() + 250);
+        let [_, slave] = cluster.master_and_slaves();
+        cluster.put_in_new_disk(slave);
+        cluster.pass(seconds(3));
+        cluster.require_rest();
+        cluster.follow_advice_of(cluster.master());
+    }
+);
+
+scenario!(
+    /// The last heartbeat from the old disk says why its process has ended, and none from the new disk counts.
+    #[seeds(3, may_miss = 0)]
+    fn a_new_disk_in_place_of_a_full_one_is_admitted(setup: &mut Setup) {
+        let cluster = setup.with_disks_of_mib(64).start_voters(3);
+        cluster.commit(3);
+        let [master, slave] = cluster.master_and_slaves();
+        cluster.fill_disk(slave);
+        cluster.keep_committing(3);
+        cluster.wait_until("the slave has stopped", |cluster| {
+            cluster.is_shown_as_stopped(master, slave)
+        });
+        cluster.dismiss_clients();
+        cluster.put_in_new_disk(slave);
+        cluster.free_disk(slave);
+        cluster.pass(millis(1500));
+        cluster.follow_advice_of(master);
+    }
+);
