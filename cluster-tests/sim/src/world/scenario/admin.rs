@@ -1,5 +1,7 @@
 //! What an administrator does in a story.
 
+use std::time::Duration;
+
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{
     ConfigSet, Pack, PackVerb, Promote, RemoveMember, SetMember, SetPause,
@@ -7,6 +9,7 @@ use packmaster_proto::admin::{
 use packmaster_proto::control::MemberChange;
 
 use super::{PATIENCE, Scenario, as_us, millis};
+use crate::disk::Error;
 
 /// The state before a pack, by which a story recognizes the pack's progress.
 #[derive(Clone, Copy)]
@@ -18,7 +21,16 @@ pub struct StartedPack {
 impl Scenario {
     /// Sends any request to a node, and waits for the answer.
     pub fn request(&mut self, through: usize, verb: Verb) {
-        let request = self.world.ask(through, verb);
+        let request = self.begin_request(through, verb);
+        self.wait_for_answer(request);
+    }
+
+    /// Sends any request to a node, and returns its number.
+    pub fn begin_request(&mut self, through: usize, verb: Verb) -> u64 {
+        self.world.ask(through, verb)
+    }
+
+    pub fn wait_for_answer(&mut self, request: u64) {
         self.wait_until("the request is answered", |cluster| {
             cluster.world.askers.is_answered(request)
         });
@@ -84,6 +96,27 @@ impl Scenario {
     pub fn force_removal(&mut self, node: usize, through: usize) {
         let remove = RemoveMember { node: name_of(node), force: true, ..RemoveMember::default() };
         self.world.ask(through, Verb::RemoveMember(remove));
+    }
+
+    // ---- machines ----
+
+    /// Nodes that start from here on save an index even of a small file.
+    pub fn configure_saved_indexes(&mut self) {
+        self.world.options.indexes = true;
+    }
+
+    /// Proxies that start from here on let a transaction read the state of its sync for so long.
+    pub fn configure_snapshot_reads(&mut self, limit: Duration) {
+        self.world.options.snapshot_reads_ms = Some(limit.as_millis() as u64);
+    }
+
+    /// The node's next read for a peer returns bytes from another place, and no checksum notices that.
+    pub fn misread_for_peer(&mut self, node: usize) {
+        self.world.hosts[node].medium.lock().arm(Error::AstrayForPeer, 0);
+    }
+
+    pub fn has_had_disk_error(&self, node: usize) -> bool {
+        self.world.hosts[node].medium.lock().hurt().is_some()
     }
 
     // ---- the Raft log ----

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{Scenario, millis};
-use crate::client::Client;
+use crate::client::{Client, Order, RowTask};
 
 /// Time for clients to finish and leave. A client of a node that is cut off does not finish.
 const LEAVE_TIME: Duration = millis(500);
@@ -71,6 +71,25 @@ impl Scenario {
         client.probing = Some(node);
         self.world.clients.push(client);
         index
+    }
+
+    /// The client connects, and sends nothing but its greeting.
+    pub fn connect(&mut self, client: usize) {
+        self.wake(client).await_orders();
+        self.wait_until("the client connects", |cluster| {
+            cluster.client(client).connection.is_some()
+        });
+    }
+
+    /// A connected client begins one step of a transaction.
+    pub fn begin_step(&mut self, client: usize, step: Order) {
+        self.wake(client).order(step);
+    }
+
+    /// The client does this in a transaction of its own, and stays connected.
+    pub fn commit_rows(&mut self, client: usize, task: RowTask) {
+        self.wake(client).work_on_rows(task);
+        self.wait_for_client(client);
     }
 
     /// Each client changes a counter of its own, with so much padding. They send their data at the same time.
