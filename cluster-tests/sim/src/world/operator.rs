@@ -270,6 +270,14 @@ impl World {
         );
     }
 
+    /// Like `check_advice_returns`, for what the operator would do first. Returns false if there is nothing to do.
+    pub(super) fn check_first_advice_returns(&mut self, asked: usize) -> bool {
+        let acts = self.read_status(asked).map(|report| self.possible_acts(&report));
+        let Some((act, _)) = acts.into_iter().flatten().next() else { return false };
+        self.check_advice_returns(asked, &act);
+        true
+    }
+
     /// Restarts a random node. The advice must come back, unless it is no longer needed.
     fn check_advice_returns(&mut self, asked: usize, act: &Act) {
         let running = Vec::from_iter(self.progress().1);

@@ -55,6 +55,30 @@ impl World {
             self.change_speed(&mut slowest);
             self.settle_in(&writers, slowest);
         }
+        self.fail_master(writers, slowest, is_steady);
+    }
+
+    /// For a story, which has its own clients and has chosen the round trip.
+    pub(super) fn fail_master_at_present_speed(&mut self) {
+        let slowest = Slowest { sync_us: 0, round_trip_us: self.round_trip_us };
+        self.time_failover(&(0..0), slowest, true);
+    }
+
+    fn fail_master(&mut self, writers: Range<usize>, slowest: Slowest, is_steady: bool) {
+        let master = self.healthy_master();
+        let (others, leads_raft) = (self.others_than(master), self.ledger.says(master).leads);
+        let slowest = self.time_failover(&writers, slowest, is_steady);
+        self.assert_commits(&writers, &others, slowest);
+        self.count(if leads_raft { "slow failover with the Raft leader" } else { "slow failover" });
+    }
+
+    /// Ends the master's process, and checks FailoverInSteps. Unless `is_steady`, the speed changes meanwhile.
+    fn time_failover(
+        &mut self,
+        writers: &Range<usize>,
+        mut slowest: Slowest,
+        is_steady: bool,
+    ) -> Slowest {
         let master = self.healthy_master();
         let others = self.others_than(master);
         let leads_raft = self.ledger.says(master).leads;
@@ -68,7 +92,7 @@ impl World {
             for _ in 0..3 {
                 self.change_speed(&mut slowest);
                 let lasts_us = self.rng.below(4 * (slowest.sync_us + slowest.round_trip_us) + 1);
-                self.write_until(&writers, lasts_us, has_master);
+                self.write_until(writers, lasts_us, has_master);
             }
             self.count("speed changes during a failover");
         }
@@ -81,14 +105,14 @@ impl World {
         let mut bound_us = slowest.us_for(bound) + if loses_power { SILENCE_US } else { 0 };
         if is_usual {
             // The master's last append may reach only one of the others. The new master must then send it first.
-            self.write_until(&writers, slowest.round_trip_us, has_master);
+            self.write_until(writers, slowest.round_trip_us, has_master);
             if self.ledger.last_seq(others[0]) != self.ledger.last_seq(others[1]) {
                 bound_us += slowest.round_trip_us;
             }
         }
         let left_us = (began + bound_us).saturating_sub(self.now);
         assert!(
-            self.write_until(&writers, left_us, has_master),
+            self.write_until(writers, left_us, has_master),
             "violated FailoverInSteps: no master serves {bound_us} us after the failure, with {slowest:?} (it was the \
              Raft leader: {leads_raft}; it lost its power: {loses_power});{}",
             self.ledger.describe()
@@ -100,8 +124,7 @@ impl World {
             !is_usual || fences == 1,
             "violated FailoverInSteps: one failure has caused {fences} fences"
         );
-        self.assert_commits(&writers, &others, slowest);
-        self.count(if leads_raft { "slow failover with the Raft leader" } else { "slow failover" });
+        slowest
     }
 
     /// Gives all disks or some of them a new time for a sync, and the links a new round trip.

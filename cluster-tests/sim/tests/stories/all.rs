@@ -21,10 +21,13 @@ macro_rules! scenario {
     };
 }
 
+mod advice;
 mod extreme_numbers;
+mod false_alarms;
 mod five_nodes;
 mod forks;
 mod full_disks;
+mod idle;
 mod leftovers;
 mod local;
 mod losses;
@@ -35,6 +38,7 @@ mod packs;
 mod quarantine;
 mod repeats;
 mod restarts;
+mod rot;
 mod sole_voter;
 mod status;
 mod tight_disks;
@@ -77,6 +81,14 @@ pub fn story_for(mutant: Mutant) -> Option<Story> {
         M::HeartbeatUnclamped => extreme_numbers::extreme_numbers_in_heartbeats_overflow_nothing,
         M::WholeHistoryRepeated => new_disks::a_disk_that_waits_for_its_admission_costs_little,
         M::StopOutlivesDisk => new_disks::a_new_disk_in_place_of_a_full_one_is_admitted,
+        M::DamagedBaseRelisted | M::RepairedBaseUnlisted => {
+            rot::a_damaged_base_is_listed_again_only_after_its_repair
+        }
+        M::RecoveryAwaitsAppend => idle::a_node_that_has_caught_up_during_an_election_recovers,
+        M::ReloadedProxySpins => idle::a_proxy_that_is_reloaded_without_a_master_sleeps,
+        M::BlockingAllUnadvised => {
+            advice::the_advice_ends_durability_all_if_that_blocks_an_election
+        }
         M::WrongBuilderStays => packs::a_master_that_finds_its_base_wrong_hands_over,
         M::AllTakesCommitsWithMost => status::durability_all_takes_no_commits_without_a_voter,
         M::NeededVoterLeaves => members::a_needed_voter_stays_until_the_absent_one_is_removed,

@@ -62,7 +62,8 @@ pub(super) fn advise_election_without_absent_voters(view: &ClusterView) -> Optio
         voters.iter().partition(|id| view.takes_part(**id));
     let is_blocked = view.serving_master().is_none()
         && running.len() < view.election_reports_needed()
-        && running.len() >= reports_needed(voters.len(), view.has_witness());
+        && running.len() >= reports_needed(voters.len(), view.has_witness())
+        && !mutant!(BlockingAllUnadvised);
     let away = Vec::from_iter(away.into_iter().map(|id| view.name(id))).join(" and ");
     (is_blocked && view.raft_leader.is_some()).then_some(Advice::GoOnWithMajority { away })
 }

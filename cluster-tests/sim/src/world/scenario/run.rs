@@ -141,6 +141,18 @@ impl Setup {
         self
     }
 
+    /// The last of the nodes is a witness.
+    pub fn with_witness(&mut self) -> &mut Setup {
+        self.options.witness = true;
+        self
+    }
+
+    /// Nodes and clients are as patient as slow links need.
+    pub fn for_slow_links(&mut self) -> &mut Setup {
+        self.options.asks_master = true;
+        self.detecting_stalls().with_shipped_wait_limit()
+    }
+
     /// Adds a proxy. Clients reach it as the host after the last node.
     pub fn with_proxy(&mut self) -> &mut Setup {
         self.options.proxies = 1;
@@ -166,9 +178,14 @@ impl Setup {
         cluster
     }
 
+    /// Starts node 0 as the only member, and node 1 as a spare host. Returns before either has touched its disk.
+    pub fn start_single_node(&mut self) -> &mut Scenario {
+        self.changing_members().schedule_starts(1)
+    }
+
     /// Starts node 0 as the only voter, and adds node 1 as its learner.
     pub fn start_voter_and_learner(&mut self) -> &mut Scenario {
-        let cluster = self.changing_members().schedule_starts(1);
+        let cluster = self.start_single_node();
         cluster.commit(2);
         cluster.add_learner();
         cluster

@@ -81,7 +81,7 @@ fn on_block_listing_failed(
     cx: &mut Context,
 ) {
     match cx.file.block_hash_lists().get(&generation) {
-        Some(&(base, _)) if error.doubted().is_some() => {
+        Some(&(base, _)) if error.doubted().is_some() && !mutant!(DamagedBaseRelisted) => {
             cx.file.set_block_list_state(generation, base, BlockListState::Unreadable);
         }
         _ => cx.file.drop_block_list(generation),

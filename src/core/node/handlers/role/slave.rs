@@ -248,7 +248,8 @@ impl Slave {
         // A recovery waits for the epoch's first announcement. In an idle cluster, no later append would follow it.
         let may_end_recovery =
             self.announced.epoch != announced_epoch && cx.voter.unrecovered_loss().is_some();
-        let should_reply = append.want_reply || may_end_recovery;
+        let should_reply =
+            append.want_reply || (may_end_recovery && !mutant!(RecoveryAwaitsAppend));
         if !appended.is_empty() {
             local_file::write_appended(old_tip.offset, concatenate_bytes(appended), cx);
         } else if should_reply && outcome.is_ok() && !comparison.is_forked {

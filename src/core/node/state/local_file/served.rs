@@ -99,7 +99,9 @@ impl LocalFile {
 
     /// Blocks of this generation were repaired, so its list may be computed now.
     pub fn allow_block_listing(&mut self, generation: Generation) {
-        if let Some((_, BlockListState::Unreadable)) = self.block_hash_lists.get(&generation) {
+        if let Some((_, BlockListState::Unreadable)) = self.block_hash_lists.get(&generation)
+            && !mutant!(RepairedBaseUnlisted)
+        {
             self.drop_block_list(generation);
         }
     }
