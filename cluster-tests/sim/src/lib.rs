@@ -26,6 +26,7 @@ mod options;
 pub mod parse;
 pub mod physics;
 pub mod rng;
+pub mod soak;
 pub mod trace;
 pub mod world;
 

@@ -13,8 +13,6 @@
 //!
 //! The last lines have the number of seeds, the seeds per second, and all failures. Ctrl-C ends the soak without them.
 
-mod worlds;
-
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -22,7 +20,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
-use packmaster_sim::{Options, Report};
+use packmaster_sim::{Options, Report, soak};
 
 /// Time between two lines of progress.
 const TELL_EVERY: Duration = Duration::from_secs(30);
@@ -117,7 +115,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Args, String> {
 
 /// Runs one seed, and prints every event as it happens.
 fn one(args: &Args, seed: u64) -> ExitCode {
-    let options = Options { echo: true, ..worlds::options_of(seed) };
+    let options = Options { echo: true, ..soak::options_of(seed) };
     let report = args.run(seed, &options);
     println!("{}", report.story(0));
     println!("faults {:#?}\nsometimes {:#?}", report.faults, report.sometimes);
@@ -224,7 +222,7 @@ fn work(
         if seed >= end {
             return;
         }
-        let options = worlds::options_of(seed);
+        let options = soak::options_of(seed);
         let report = args.run(seed, &options);
         let mut total = lock(total);
         total.seeds += 1;

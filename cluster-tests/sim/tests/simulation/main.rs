@@ -56,7 +56,7 @@ mod slow_jobs;
 
 use packmaster_sim::faults::weight;
 use packmaster_sim::physics::{ThroughputLimits, mb};
-use packmaster_sim::{Options, run};
+use packmaster_sim::{Options, run, soak};
 
 use self::branches::{FAULTS, SOMETIMES};
 use self::seeds::{Length, Total, fail, number, short_and_long};
@@ -98,8 +98,8 @@ const REMEMBERED: [(u64, &str); 16] = [
     (707_972, "a large commit was queued on a slow line a dozen times"),
 ];
 
-/// The same for `Options::of_long_run`, which the soak uses.
-const SOAKED: [(u64, &str); 24] = [
+/// The same for `Options::of_long_run`.
+const OF_LONG_RUNS: [(u64, &str); 13] = [
     (1519, "a late registration of a proxy revoked oids that its own client had claimed"),
     (1630, "the checker took the history from a node that lacked the last epoch start"),
     (2083, "nobody ended a pause after a node that had just started had refused to"),
@@ -118,28 +118,17 @@ const SOAKED: [(u64, &str); 24] = [
         "marks of 0.2.0 on most data voters needed a rescue, since the others had a Raft leader",
     ),
     (9231, "when all disks were put back, the checker forgot where a damaged file had ended"),
-    (886903960887, "when all disks were put back, the checker forgot what a damaged file had held"),
-    (
-        20270110125,
-        "the checker demanded `--force` again, although the missing voter had left the voters",
-    ),
-    (20270110404, "the checker left no time for a slave that had missed the master's last append"),
-    (20270110773, "durability `all` blocked an election beside a witness, and no advice said so"),
-    (20270111784, "the last voter of a shrunken cluster elected its wrong base"),
-    (
-        20270112885,
-        "in an idle cluster, a node that had caught up during an election recovered forever",
-    ),
-    (20270120264, "a join waited for a pack whose simulated steps were slower than the writers"),
-    (20270120708, "the checker did not know the master of an epoch in which a node was alone"),
-    (20270121920, "the checker took a master that waited to leave for a member that stays"),
     (
         2000333,
         "after one failed write of a restore's base, a node fetched what it could have built",
     ),
-    (27010401883, "a proxy that was reloaded while there was no master woke up without end"),
-    (27010900170, "a starved job that was barely faster than the clients kept its low priority"),
 ];
+
+/// The same for the soak. A seed stays here only until a story or a unit test holds its fault.
+const SOAKED: [(u64, &str); 1] = [(
+    886903960887,
+    "when all disks were put back, the checker forgot what a damaged file had held",
+)];
 
 /// In the long run. Before a change of the protocol is taken, `every_fault_and_rare_branch_occurs` runs more of them.
 const SEEDS: u64 = 300;
@@ -437,8 +426,9 @@ fn durability_local_loses_what_only_a_dead_master_had(length: Length) {
 #[test]
 fn seeds_that_failed_once() {
     let usual = REMEMBERED.map(|(seed, story)| (seed, story, Options::of_seed(seed)));
-    let soaked = SOAKED.map(|(seed, story)| (seed, story, Options::of_long_run(seed)));
-    for (seed, story, options) in usual.into_iter().chain(soaked) {
+    let long = OF_LONG_RUNS.map(|(seed, story)| (seed, story, Options::of_long_run(seed)));
+    let soaked = SOAKED.map(|(seed, story)| (seed, story, soak::options_of(seed)));
+    for (seed, story, options) in usual.into_iter().chain(long).chain(soaked) {
         let report = run(seed, &options);
         if report.violation.is_some() {
             eprintln!("this seed once showed a bug: {story}");

@@ -1,8 +1,8 @@
-//! Which kind of world a seed of the soak gets.
+//! Which kind of world a seed of the soak gets, in the soak and in the test that replays its failures.
 
-use packmaster_sim::faults::weight;
-use packmaster_sim::rng::Rng;
-use packmaster_sim::{BusyWork, Crowding, MissedChanges, Options, SlowJob, StallScenario};
+use crate::faults::weight;
+use crate::rng::Rng;
+use crate::{BusyWork, Crowding, MissedChanges, Options, SlowJob, StallScenario};
 
 /// Half of the seeds get `Options::of_long_run`. The others get one of the kinds of `tests/simulation` that it lacks.
 pub fn options_of(seed: u64) -> Options {
