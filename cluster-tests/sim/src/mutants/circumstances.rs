@@ -41,8 +41,6 @@ pub fn options_for(mutant: Mutant) -> Options {
         | M::RestoreNotTold
         | M::RestoreNotToldToProxy
         | M::CommitOverRestore
-        | M::ReusedOidsStayConnected
-        | M::RevivedOidOverwritten
         | M::ArchiverNotReplaced
         | M::WayBackRemoved
         | M::UnarchivedRemoved => Options::with_restores(),
@@ -116,20 +114,18 @@ pub fn options_for(mutant: Mutant) -> Options {
             favour: vec![(weight::PACK, 60), (weight::PROMOTE, 30)],
             ..usual
         },
-        M::LateStartTaken | M::LateCancelTaken | M::LatePromoteTaken | M::LateSettingTaken => {
-            Options {
-                clients: 1,
-                every_us: Some(100_000),
-                favour: vec![
-                    (weight::LATE, 60),
-                    (weight::PACK, 40),
-                    (weight::PACK_AGAIN, 40),
-                    (weight::PROMOTE, 40),
-                    (weight::SETTING, 40),
-                ],
-                ..usual
-            }
-        }
+        M::LateStartTaken | M::LatePromoteTaken | M::LateSettingTaken => Options {
+            clients: 1,
+            every_us: Some(100_000),
+            favour: vec![
+                (weight::LATE, 60),
+                (weight::PACK, 40),
+                (weight::PACK_AGAIN, 40),
+                (weight::PROMOTE, 40),
+                (weight::SETTING, 40),
+            ],
+            ..usual
+        },
         M::FirstBaseForGood => {
             Options { every_us: Some(400_000), favour: vec![(weight::ROT, 0)], ..usual }
         }
@@ -139,7 +135,7 @@ pub fn options_for(mutant: Mutant) -> Options {
             favour: vec![(weight::CUT, 40), (weight::LOSSY, 20), (weight::STALL, 20)],
             ..usual
         },
-        M::ForkMatches | M::CommitBeyondProved | M::ServedTooEarly => Options {
+        M::ForkMatches | M::CommitBeyondProved => Options {
             clients: 8,
             every_us: Some(150_000),
             favour: vec![(weight::CUT, 40), (weight::CRASH, 20), (weight::LAGGY, 20)],
@@ -199,14 +195,12 @@ pub fn options_for(mutant: Mutant) -> Options {
             favour: vec![(weight::CRASH, 80), (weight::LAGGY, 20), (weight::PROMOTE, 20)],
             ..usual
         },
-        M::OldRoundConfirms | M::ConfirmOfNewerEpoch | M::ReadJoinsRound | M::ToldWhenInFlight => {
-            Options {
-                clients: 8,
-                every_us: Some(150_000),
-                favour: vec![(weight::LAGGY, 60), (weight::LOSSY, 40), (weight::CUT, 20)],
-                ..usual
-            }
-        }
+        M::OldRoundConfirms | M::ConfirmOfNewerEpoch | M::ReadJoinsRound => Options {
+            clients: 8,
+            every_us: Some(150_000),
+            favour: vec![(weight::LAGGY, 60), (weight::LOSSY, 40), (weight::CUT, 20)],
+            ..usual
+        },
         // Commits during elections, on slow disks.
         M::UnsettledReported => Options {
             clients: 8,
@@ -270,15 +264,7 @@ pub fn options_for(mutant: Mutant) -> Options {
         M::ReadUnchecked => {
             Options { clients: 8, every_us: Some(200_000), live_rot_permille: 500, ..usual }
         }
-        // Reads that return wrong bytes, so that other nodes send bytes that differ from their files.
-        M::MendUnjudged => Options {
-            live_rot_permille: 500,
-            every_us: Some(100_000),
-            favour: vec![(weight::DISK_ERROR, 80)],
-            ..usual
-        },
         M::HiddenVersionSkipped => Options::with_common_rot(),
-        M::IndexAheadOfReaders => Options { indexes: true, ..Options::with_proxies() },
         // Slaves that confirm a master at once, and store its commits late.
         M::CopyLacksAlone => Options {
             clients: 8,

@@ -34,11 +34,13 @@ mod losses;
 mod members;
 mod memory;
 mod new_disks;
+mod oids;
 mod packs;
 mod quarantine;
 mod repeats;
 mod restarts;
 mod rot;
+mod snapshots;
 mod sole_voter;
 mod status;
 mod tight_disks;
@@ -150,6 +152,14 @@ pub fn story_for(mutant: Mutant) -> Option<Story> {
         M::RoomHandoverNotCounted => tight_disks::handovers_that_gain_no_room_become_rare,
         M::OlderFileKeptOnFullDisk => tight_disks::an_older_file_goes_when_a_write_finds_no_space,
         M::BaseKeptOnFullDisk => tight_disks::an_unfinished_base_goes_when_a_write_finds_no_space,
+        M::IndexAheadOfReaders => snapshots::a_snapshot_outlives_the_next_saved_index,
+        M::LateCancelTaken => packs::a_late_cancel_spares_the_next_pack,
+        M::MendUnjudged => restarts::wrong_bytes_from_a_peer_repair_nothing,
+        M::OidsBeforeRaft => oids::a_new_master_spares_the_oids_of_a_node_that_is_cut_off,
+        M::ReusedOidsStayConnected => oids::a_restore_that_takes_an_oid_back_disconnects_clients,
+        M::RevivedOidOverwritten => oids::an_unused_oid_does_not_overwrite_a_restored_object,
+        M::ServedTooEarly => restarts::a_started_node_shows_nothing_that_it_will_cut_off,
+        M::ToldWhenInFlight => repeats::a_question_about_a_commit_waits_for_all_voters,
         _ => return None,
     })
 }

@@ -1,5 +1,7 @@
 //! A client links an object again that a pack drops or has dropped.
 
+use packmaster_proto::admin::admin_request::Verb;
+use packmaster_proto::admin::{Pack, PackVerb};
 use packmaster_sim::disk::BuildDefect;
 use packmaster_sim::scenario::{MessageKind, Scenario, Setup, millis, seconds};
 
@@ -222,5 +224,30 @@ scenario!(
             cluster.has_problem(cluster.master(), "pack_result_differs", master),
             "violated WrongBaseIsTold: the rebase has ended the problem",
         );
+    }
+);
+
+scenario!(
+    /// The request reaches the Raft leader when another request has cancelled its pack, and the next pack has begun.
+    #[seeds(4, may_miss = 0)]
+    fn a_late_cancel_spares_the_next_pack(setup: &mut Setup) {
+        let verb = |verb: PackVerb| Verb::Pack(Pack { verb: verb.into() });
+        let cluster = setup.start_voters(3);
+        cluster.commit(6);
+        cluster.set("pack.rate", "1");
+        let [leader, follower] = cluster.leader_and_followers();
+        let pack = cluster.start_pack();
+        cluster.pass(millis(100));
+        cluster.hold(MessageKind::Forwarded);
+        let late_cancel = cluster.begin_request(follower, verb(PackVerb::Cancel));
+        cluster.wait_for_held_message();
+        cluster.request(leader, verb(PackVerb::Cancel));
+        cluster.request(leader, verb(PackVerb::Start));
+        cluster.release_held();
+        cluster.wait_for_answer(late_cancel);
+        cluster.set("pack.rate", "default");
+        cluster.wait_for_switch(pack);
+        cluster
+            .expect_branches(&["pack cancelled by request", "an administrator's request refused"]);
     }
 );

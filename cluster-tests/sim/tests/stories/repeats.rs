@@ -5,7 +5,7 @@ use std::time::Duration;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{Pack, PackVerb};
 use packmaster_sim::disk::FreeSpace;
-use packmaster_sim::scenario::{MessageKind, Setup, seconds};
+use packmaster_sim::scenario::{MessageKind, Setup, millis, seconds};
 
 /// Time in which a node repeats a request several times, or reports its free space.
 const SEVERAL_REPEATS: Duration = seconds(3);
@@ -14,6 +14,7 @@ const PADDING_BYTES: usize = 3000;
 
 scenario!(
     /// A majority has the commit, but with durability `all` the client gets its answer only when the voter is back.
+    /// Meanwhile its node asks about the commit, and the whole commit reaches the master again.
     #[seeds(4, may_miss = 0)]
     fn a_question_about_a_commit_waits_for_all_voters(setup: &mut Setup) {
         let cluster = setup.start_voters(3);
@@ -24,8 +25,12 @@ scenario!(
         cluster.fill_raft_log_to(cluster.raft_index() + 2);
         cluster.pass(seconds(1));
         cluster.kill(absent);
+        cluster.keep_copies(MessageKind::Commits);
         cluster.begin_large_commit(client, 0, PADDING_BYTES);
         cluster.pass(SEVERAL_REPEATS);
+        let commits = cluster.take_copies();
+        cluster.send(commits);
+        cluster.pass(millis(100));
         cluster.bring_back(absent);
         cluster.commit(2);
         cluster.wait_for_equal_files();

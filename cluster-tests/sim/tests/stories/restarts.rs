@@ -1,6 +1,6 @@
 //! A node starts in a situation that random faults hardly ever produce.
 
-use packmaster_sim::client::COUNTERS;
+use packmaster_sim::client::{COUNTERS, Order, RowTask};
 use packmaster_sim::scenario::{MessageKind, Receivers, Scenario, Setup, millis, seconds};
 
 scenario!(
@@ -10,14 +10,7 @@ scenario!(
         let cluster = setup.start_voters(3);
         cluster.commit(6);
         store_several_blocks(cluster);
-        cluster.pack();
-        // Only checksums of full blocks are saved. So more is appended, until the base's last block is full.
-        store_several_blocks(cluster);
-        cluster.wait_for_equal_files();
-        let [_, slave] = cluster.master_and_slaves();
-        cluster.stop(slave);
-        let in_second_block = 6000;
-        cluster.flip_bit(slave, in_second_block);
+        let slave = pack_and_damage_a_stopped_slave(cluster);
         cluster.bring_back(slave);
         cluster.commit(20);
         cluster.wait_for_equal_files();
@@ -96,6 +89,71 @@ scenario!(
         cluster.wait_for_equal_files();
     }
 );
+
+scenario!(
+    /// The first peer that is asked for the damaged block reads it from a wrong place. A client waits for that block.
+    #[seeds(4, may_miss = 0)]
+    fn wrong_bytes_from_a_peer_repair_nothing(setup: &mut Setup) {
+        let cluster = setup.start_voters(3);
+        // The second row fills most of the damaged block, so wrong bytes would change it and leave its head intact.
+        let row_bytes = [2600, 4200, 3000];
+        let writer = cluster.master();
+        cluster.commit_through(writer, 1);
+        row_bytes.into_iter().for_each(|bytes| cluster.commit_rows(writer, RowTask::Add { bytes }));
+        let slave = pack_and_damage_a_stopped_slave(cluster);
+        let peer = cluster.nodes_except(&[slave])[0];
+        cluster.misread_for_peer(peer);
+        cluster.bring_back(slave);
+        let reader = cluster.add_client(slave);
+        cluster.commit_rows(reader, RowTask::Read(1));
+        cluster.expect("the peer sends wrong bytes", cluster.has_had_disk_error(peer));
+        cluster.wait_for_equal_files();
+    }
+);
+
+scenario!(
+    /// The old master's file ends in a commit that no other node has. Its client loads that object without a sync.
+    #[seeds(4, may_miss = 0)]
+    fn a_started_node_shows_nothing_that_it_will_cut_off(setup: &mut Setup) {
+        let cluster = setup.start_voters(3);
+        cluster.commit(6);
+        cluster.wait_for_equal_files();
+        cluster.hold_replication();
+        let master = cluster.master();
+        cluster.commit_without_majority(master);
+        cluster.kill(master);
+        cluster.lose_held();
+        cluster.wait_for_successor(master);
+        cluster.hold(MessageKind::CommonPoints);
+        cluster.bring_back(master);
+        let reader = cluster.add_client(master);
+        cluster.connect(reader);
+        cluster.begin_step(reader, Order::Read(0));
+        cluster.pass(seconds(1));
+        cluster.require(
+            !cluster.client(reader).plans_are_done(),
+            "violated ReadIsCommittedPrefix: a client has loaded an object of a transaction that is lost",
+        );
+        cluster.release_held();
+        cluster.wait_for_client(reader);
+        cluster.commit(2);
+        cluster.wait_for_equal_files();
+        cluster.expect_branches(&["orphan made"]);
+    }
+);
+
+/// Flips a bit in a block of the base whose checksum is saved. Returns the slave.
+fn pack_and_damage_a_stopped_slave(cluster: &mut Scenario) -> usize {
+    cluster.pack();
+    // Only checksums of full blocks are saved. So more is appended, until the base's last block is full.
+    store_several_blocks(cluster);
+    cluster.wait_for_equal_files();
+    let [_, slave] = cluster.master_and_slaves();
+    cluster.stop(slave);
+    let in_second_block = 6000;
+    cluster.flip_bit(slave, in_second_block);
+    slave
+}
 
 /// Stores live objects that fill several checked blocks of 4 KiB.
 fn store_several_blocks(cluster: &mut Scenario) {

@@ -1,0 +1,88 @@
+//! A client holds an oid that an election or a restore could give to another object.
+
+use packmaster_sim::client::RowTask;
+use packmaster_sim::scenario::{Scenario, Setup, millis, seconds};
+
+const ADD_ROW: RowTask = RowTask::Add { bytes: 0 };
+/// The client that creates objects before the pack.
+const CREATOR: usize = 0;
+/// The client that gets their oids after the pack.
+const HEIR: usize = 1;
+
+scenario!(
+    /// The old master's client holds unused oids above all those in the file, and its node cannot register them.
+    #[seeds(4, may_miss = 0)]
+    fn a_new_master_spares_the_oids_of_a_node_that_is_cut_off(setup: &mut Setup) {
+        let cluster = setup.start_voters(3);
+        let master = cluster.master();
+        // The client creates the root, and asks for more oids than it needs.
+        cluster.commit_through(master, 1);
+        cluster.cut_off(master);
+        let successor = cluster.wait_for_successor(master);
+        cluster.commit_rows(successor, ADD_ROW);
+        cluster
+            .expect("the first client keeps its oids", cluster.client(master).connection.is_some());
+        cluster.bring_back(master);
+        cluster.commit_rows(master, ADD_ROW);
+        cluster.wait_for_equal_files();
+    }
+);
+
+scenario!(
+    /// The client has created an object under the oid of a removed one, which the restore brings back.
+    #[seeds(4, may_miss = 0)]
+    fn a_restore_that_takes_an_oid_back_disconnects_clients(setup: &mut Setup) {
+        let cluster = setup.start_voters(3);
+        reuse_an_oid_and_restore_a_row(cluster, 0);
+        cluster.commit_through(HEIR, 2);
+        cluster.wait_for_equal_files();
+    }
+);
+
+scenario!(
+    /// The client was given the oid of a removed object, and uses it only after the restore has brought that one back.
+    #[seeds(4, may_miss = 0)]
+    fn an_unused_oid_does_not_overwrite_a_restored_object(setup: &mut Setup) {
+        let cluster = setup.start_voters(3);
+        // Higher holes are given out first, so the client uses the oid of the later row before the restore.
+        reuse_an_oid_and_restore_a_row(cluster, 1);
+        cluster.commit_rows(HEIR, ADD_ROW);
+        cluster.wait_for_equal_files();
+    }
+);
+
+/// A pack removes a row and so many later ones. [`HEIR`] gets all their oids, and uses one. Then a restore brings the
+/// first row back.
+fn reuse_an_oid_and_restore_a_row(cluster: &mut Scenario, later_rows: usize) {
+    cluster.commit_through(CREATOR, 1);
+    cluster.commit_rows(CREATOR, ADD_ROW);
+    let states_until_row = count_states(cluster);
+    (0..later_rows).for_each(|_| cluster.commit_rows(CREATOR, ADD_ROW));
+    cluster.commit_rows(CREATOR, RowTask::DropAll);
+    // Only oids below that of a live object are holes.
+    cluster.commit_rows(CREATOR, ADD_ROW);
+    cluster.dismiss_clients();
+    cluster.pack();
+    // Holes are given out when all nodes have registered that their clients know of the pack.
+    cluster.pass(seconds(1));
+    cluster.commit_rows(HEIR, ADD_ROW);
+    let session = session_of_heir(cluster);
+    let generation = cluster.generation();
+    let later_states = count_states(cluster) - states_until_row;
+    cluster.start_restore(later_states);
+    cluster.wait_until("the row is restored", |cluster| {
+        cluster.generation() > generation && cluster.has_equal_files()
+    });
+    cluster.pass(seconds(1));
+    cluster.expect("the client has lost its session", session_of_heir(cluster) != session);
+}
+
+/// Waits until the master has announced its last commit, and counts the states that a restore can name.
+fn count_states(cluster: &mut Scenario) -> usize {
+    cluster.pass(millis(300));
+    cluster.ledger().past_states().len()
+}
+
+fn session_of_heir(cluster: &Scenario) -> Option<usize> {
+    cluster.client(HEIR).connection.as_ref().map(|connection| connection.session)
+}
