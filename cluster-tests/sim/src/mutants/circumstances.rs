@@ -129,13 +129,13 @@ pub fn options_for(mutant: Mutant) -> Options {
         M::FirstBaseForGood => {
             Options { every_us: Some(400_000), favour: vec![(weight::ROT, 0)], ..usual }
         }
-        M::AckBySeqOnly | M::CutLeftOut | M::CutStillDurable => Options {
+        M::CutLeftOut | M::CutStillDurable => Options {
             clients: 10,
             every_us: Some(200_000),
             favour: vec![(weight::CUT, 40), (weight::LOSSY, 20), (weight::STALL, 20)],
             ..usual
         },
-        M::ForkMatches | M::CommitBeyondProved => Options {
+        M::ForkMatches => Options {
             clients: 8,
             every_us: Some(150_000),
             favour: vec![(weight::CUT, 40), (weight::CRASH, 20), (weight::LAGGY, 20)],
@@ -152,11 +152,7 @@ pub fn options_for(mutant: Mutant) -> Options {
             favour: vec![(weight::CUT, 40), (weight::CRASH, 20), (weight::PROMOTE, 40)],
             ..usual
         },
-        M::SuspectCounted
-        | M::RecoveringCounts
-        | M::CorruptionCutAsTorn
-        | M::RecoveringAccused
-        | M::LossForgotten => Options {
+        M::RecoveringCounts | M::CorruptionCutAsTorn | M::RecoveringAccused => Options {
             every_us: Some(150_000),
             favour: vec![(weight::ROT, 60), (weight::PROMOTE, 30), (weight::CUT, 20)],
             ..usual
@@ -173,18 +169,16 @@ pub fn options_for(mutant: Mutant) -> Options {
             favour: vec![(weight::ROT_MOST, 60), (weight::SLOW_DISK, 20)],
             ..usual
         },
-        M::AmnesiacTakesPart | M::LostAcknowledged | M::WipedBelieved | M::AccusedTakesPart => {
-            Options {
-                every_us: Some(150_000),
-                favour: vec![
-                    (weight::IMAGE, 30),
-                    (weight::ROLLBACK, 30),
-                    (weight::REPLACE, 10),
-                    (weight::PROMOTE, 20),
-                ],
-                ..usual
-            }
-        }
+        M::AmnesiacTakesPart | M::WipedBelieved => Options {
+            every_us: Some(150_000),
+            favour: vec![
+                (weight::IMAGE, 30),
+                (weight::ROLLBACK, 30),
+                (weight::REPLACE, 10),
+                (weight::PROMOTE, 20),
+            ],
+            ..usual
+        },
         // Nodes that restart while the others continue.
         M::UnprovedConfirms
         | M::UnprovedVotes
@@ -223,19 +217,6 @@ pub fn options_for(mutant: Mutant) -> Options {
         M::FailedSyncIgnored | M::BelievedFromCache => {
             Options { every_us: Some(150_000), favour: vec![(weight::DISK_ERROR, 80)], ..usual }
         }
-        // Masters that acknowledge alone and then lose mastership while they are alive.
-        M::LostStillServed => Options {
-            clients: 10,
-            every_us: Some(120_000),
-            favour: vec![
-                (weight::SETTING, 30),
-                (weight::CUT, 60),
-                (weight::STALL, 30),
-                (weight::LAGGY, 20),
-            ],
-            durability: Some("local"),
-            ..usual
-        },
         M::AllIsMajority | M::ShownIsTold | M::LocalAnnounced | M::AnnouncedBelieved => Options {
             clients: 6,
             every_us: Some(120_000),
@@ -250,14 +231,6 @@ pub fn options_for(mutant: Mutant) -> Options {
         M::FarTermBelieved | M::FarEpochBelieved | M::ViewBelieved => {
             Options { every_us: Some(60_000), favour: vec![(weight::FORGE, 100)], ..usual }
         }
-        // A node takes the index of a snapshot from the message. Frequent compaction makes the leader send many
-        // snapshots.
-        M::FarIndexBelieved => Options {
-            every_us: Some(60_000),
-            favour: vec![(weight::FORGE, 100), (weight::CUT, 60), (weight::CRASH, 20)],
-            compact_every: Some(4),
-            ..usual
-        },
         M::OpenTimeoutByClock | M::TransferForgotten | M::PieceProvesWhole => {
             Options { siege_permille: 1000, faults_ms: 2000, ..usual }
         }

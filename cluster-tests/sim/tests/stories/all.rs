@@ -37,8 +37,10 @@ mod new_disks;
 mod oids;
 mod packs;
 mod quarantine;
+mod raft_logs;
 mod repeats;
 mod restarts;
+mod rollbacks;
 mod rot;
 mod snapshots;
 mod sole_voter;
@@ -53,6 +55,17 @@ use packmaster_sim::scenario::Story;
 pub fn story_for(mutant: Mutant) -> Option<Story> {
     use Mutant as M;
     Some(match mutant {
+        M::AckBySeqOnly => forks::an_acknowledgement_of_another_history_does_not_count,
+        M::CommitBeyondProved => forks::a_committed_position_does_not_cover_another_history,
+        M::LostAcknowledged | M::AccusedTakesPart => {
+            rollbacks::a_node_that_lacks_what_it_has_acknowledged_takes_no_part
+        }
+        M::GivenTwice => raft_logs::a_request_that_was_carried_out_does_not_go_to_the_next_leader,
+        M::FarIndexBelieved => raft_logs::a_snapshot_with_an_index_far_ahead_is_not_believed,
+        M::LostStillServed => local::an_idle_client_does_not_continue_after_its_commit_is_lost,
+        M::SuspectCounted | M::LossForgotten => {
+            losses::no_node_is_elected_while_the_last_commits_are_missing
+        }
         M::OldEpochReply => five_nodes::an_acknowledgement_of_an_earlier_epoch_does_not_count,
         M::FarSeqBelieved => five_nodes::a_committed_position_far_ahead_is_not_believed,
         M::CutIdsKept => forks::a_commit_that_was_cut_off_is_stored_again,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use packmaster_proto::control::peer_message::Kind;
-use packmaster_sim::scenario::{MessageKind, Scenario, Setup, seconds};
+use packmaster_sim::scenario::{MessageKind, Scenario, Setup, millis, seconds};
 
 scenario!(
     /// The node of the client sends the commit again, to the same process that has had it and cut it off.
@@ -104,6 +104,94 @@ scenario!(
         cluster.expect_branches(&["orphan made"]);
     }
 );
+
+scenario!(
+    /// A probe arrives without the transaction that would show the fork. So the old master acknowledges the end of its
+    /// own file, at a seq where its successor has a commit that no other node has.
+    #[seeds(4, may_miss = 0)]
+    fn an_acknowledgement_of_another_history_does_not_count(setup: &mut Setup) {
+        let cluster = setup.start_voters(3);
+        cluster.commit(6);
+        cluster.wait_for_equal_files();
+        cluster.hold_replication();
+        let old_master = cluster.master();
+        // The successor needs one seq for its epoch start, and one for its commit.
+        let seq = cluster.last_seq(old_master) + 2;
+        for counter in 1..=2 {
+            cluster.begin_commit_of_new_client(old_master, counter);
+        }
+        cluster.wait_until("the master is ahead", |cluster| cluster.last_seq(old_master) == seq);
+        cluster.kill(old_master);
+        cluster.lose_held();
+        let successor = cluster.wait_for_successor(old_master);
+
+        bring_back_without_cut(cluster, old_master);
+        cluster.keep_copies(MessageKind::Appends);
+        wait_for_refused_probe(cluster);
+        let mut probes = cluster.take_copies();
+        probes.retain(|copy| copy.receiver() == old_master);
+        for copy in &mut probes {
+            if let Some(Kind::Append(append)) = copy.content() {
+                append.transactions.clear();
+                append.piece = None;
+            }
+        }
+
+        cluster.hold_replication();
+        cluster.commit_without_majority(successor);
+        let ends = [old_master, successor].map(|node| cluster.last_seq(node));
+        cluster.expect("both files end at the same seq", ends == [seq; 2]);
+        cluster.deliver_after(Duration::ZERO, probes);
+        let epoch = cluster.ledger().promise(successor);
+        cluster.wait_until("the old master acknowledges", |cluster| {
+            cluster.ledger().heard_acks(old_master, epoch) == Some(seq)
+        });
+        cluster.pass(millis(100));
+        cluster.release_held();
+        cluster.commit(2);
+        cluster.wait_for_equal_files();
+        cluster.expect_branches(&["orphan made"]);
+    }
+);
+
+scenario!(
+    /// The successor's probe announces a committed seq at which the old master has a commit whose client still waits.
+    #[seeds(4, may_miss = 0)]
+    fn a_committed_position_does_not_cover_another_history(setup: &mut Setup) {
+        let cluster = setup.start_voters(3);
+        cluster.commit(6);
+        cluster.wait_for_equal_files();
+        cluster.hold_replication();
+        let old_master = cluster.master();
+        cluster.commit_without_majority(old_master);
+        cluster.cut_off(old_master);
+        cluster.lose_held();
+        cluster.wait_for_successor(old_master);
+        bring_back_without_cut(cluster, old_master);
+        wait_for_refused_probe(cluster);
+        cluster.pass(millis(100));
+        cluster.release_held();
+        cluster.commit(2);
+        cluster.wait_for_equal_files();
+        cluster.expect_branches(&["orphan made"]);
+    }
+);
+
+/// The node follows the new master, but keeps its own history, since the common points are held back.
+fn bring_back_without_cut(cluster: &mut Scenario, node: usize) {
+    cluster.hold(MessageKind::CommonPoints);
+    cluster.bring_back(node);
+    cluster.wait_for_held_message();
+    // The first common points may answer the node's hello, before it has got any probe.
+    cluster.pass(millis(100));
+}
+
+/// Waits until the master answers a further refusal with a common point, which is held back too.
+fn wait_for_refused_probe(cluster: &mut Scenario) {
+    cluster.lose_held();
+    cluster.hold(MessageKind::CommonPoints);
+    cluster.wait_for_held_message();
+}
 
 /// The master dies with a commit that only it has, and its successor commits others. Returns the dead master.
 fn replace_master_that_is_ahead(cluster: &mut Scenario) -> usize {

@@ -51,6 +51,30 @@ scenario!(
 );
 
 scenario!(
+    /// The client sends nothing until its node has cut the commit off and has the new history.
+    #[seeds(4, may_miss = 0)]
+    fn an_idle_client_does_not_continue_after_its_commit_is_lost(setup: &mut Setup) {
+        let cluster = setup.start_voters(3);
+        cluster.commit(6);
+        cluster.set_durability_local();
+        cluster.commit(2);
+        cluster.wait_for_equal_files();
+        cluster.hold_replication();
+        let master = cluster.master();
+        cluster.commit_through(master, 1);
+        cluster.cut_off(master);
+        cluster.lose_held();
+        cluster.wait_for_successor(master);
+        cluster.bring_back(master);
+        cluster.wait_for_equal_files();
+        cluster.commit_through(master, 1);
+        cluster.commit(2);
+        cluster.wait_for_equal_files();
+        cluster.expect_branches(&["orphan made"]);
+    }
+);
+
+scenario!(
     /// The old master has loaded records of the transactions that it cuts off.
     #[seeds(20, may_miss = 0)]
     fn records_of_lost_transactions_are_not_served_from_the_cache(setup: &mut Setup) {
