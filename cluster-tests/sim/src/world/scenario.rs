@@ -12,7 +12,7 @@
 //!   met. The story then continues, because the properties must hold anyway. A test decides how many seeds may miss.
 //!
 //! Nodes are numbered from 0, and each node has one client with the same number. The verbs of a story are in `nodes`,
-//! `clients`, `messages`, `admin`, `mishaps`, `operator` and `space`.
+//! `clients`, `messages`, `admin`, `mishaps` and `space`.
 
 mod admin;
 mod clients;
@@ -20,7 +20,6 @@ mod crash_point;
 mod messages;
 mod mishaps;
 mod nodes;
-mod operator;
 mod run;
 mod space;
 

@@ -10,7 +10,7 @@ scenario!(
         cluster.commit(3);
         cluster.fill_raft_log_to(cluster.raft_index() + 250);
         let [_, slave] = cluster.master_and_slaves();
-        cluster.put_in_new_disk(slave);
+        cluster.lose_disk(slave, millis(200));
         cluster.pass(seconds(3));
         cluster.require_rest();
         cluster.follow_advice_of(cluster.master());
@@ -30,7 +30,7 @@ scenario!(
             cluster.is_shown_as_stopped(master, slave)
         });
         cluster.dismiss_clients();
-        cluster.put_in_new_disk(slave);
+        cluster.lose_disk(slave, millis(200));
         cluster.free_disk(slave);
         cluster.pass(millis(1500));
         cluster.follow_advice_of(master);

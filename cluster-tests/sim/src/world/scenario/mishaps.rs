@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use packmaster_core::node::Input;
 use packmaster_core::storage::task::RECOVERING;
-use packmaster_proto::admin::admin_request::Verb;
 
 use super::{INDEFINITELY, Scenario, as_us};
 use crate::world::operator::OperatorResult;
@@ -50,6 +49,12 @@ impl Scenario {
         self.world.hosts[node].medium.lock().durable_names().contains_key(RECOVERING)
     }
 
+    /// Whether the status of the node `asked` says that the node `subject` has stopped itself.
+    pub fn is_shown_as_stopped(&self, asked: usize, subject: usize) -> bool {
+        let report = self.world.read_status(asked);
+        report.is_some_and(|report| report.status.nodes[subject].stopped.is_some())
+    }
+
     /// The first command in the node's advice that contains these words.
     pub fn advised_command(&self, asked: usize, words: &str) -> Option<String> {
         let mut commands =
@@ -71,9 +76,9 @@ impl Scenario {
 
     // ---- the operator ----
 
-    /// Sends any request to a node, and does not wait.
-    pub fn begin_request(&mut self, through: usize, verb: Verb) {
-        self.world.ask(through, verb);
+    /// The operator changes nothing, and the cluster must do only its periodic work.
+    pub fn require_rest(&mut self) {
+        self.world.check_comes_to_rest(false);
     }
 
     /// Asks the proxy to hand its sessions over to a new program, and does not wait. The handover may be given up.
