@@ -110,6 +110,15 @@ fn the_advice_readmits_a_replaced_disk_whose_certificate_was_revoked() {
     });
 }
 
+/// `serve` and `join` name their directories differently, and the other members have last seen that of `join`.
+#[test]
+fn the_advice_starts_the_first_node_when_its_first_disk_is_back() {
+    under_clients(|site| {
+        cause(Mishap::ReplacedDiskReturns, site, 0);
+        site.follow_advice(1);
+    });
+}
+
 /// The node also sets its Raft log aside itself, if it reaches a member before the revocation does.
 #[test]
 fn the_advice_readmits_a_revoked_disk_without_a_raft_log() {

@@ -135,12 +135,6 @@ impl Site {
     fn run_start_line(&mut self, host: usize, line: &str) {
         let (stop, start) = line.rsplit_once("; ").unwrap_or((":", line));
         self.hosts.type_in(host, stop);
-        // `serve` and `join` name their directories differently. The other members cannot know that the first disk is
-        // back, so the operator starts the node that the host has.
-        let config = start.strip_prefix("packmaster node --config ");
-        let is_gone = config
-            .is_some_and(|path| self.hosts.attempt(host, &format!("test -e {path}")).is_err());
-        let start = if is_gone { "packmaster join" } else { start };
         self.nodes[host] = Some(self.hosts.start(host, start));
     }
 

@@ -191,7 +191,8 @@ impl NodeLocation {
     pub(super) fn start_command(&self) -> String {
         self.supervisor_command("start").unwrap_or_else(|| match &self.process {
             _ if self.is_restarted_by_playground() => "packmaster ctl status --watch".to_owned(),
-            Some(process) => foreground_start_command(process),
+            Some(process) => start_command_for_either_disk(process)
+                .unwrap_or_else(|| foreground_start_command(process)),
             // Run in the directory of a stopped node, this prints the command that starts the node.
             None => "packmaster status".to_owned(),
         })
@@ -251,6 +252,18 @@ fn has_generated_configuration(process: &Process) -> bool {
 /// The command that starts the node in the foreground as it was started before.
 fn foreground_start_command(process: &Process) -> String {
     format!("packmaster node --config {}", config_arguments(process))
+}
+
+/// The start command of a first node that has joined again, on a new disk. None for any other node.
+///
+/// By default, `serve` creates `shop.packmaster`, and `join` creates `shop-n1.packmaster`. The other members cannot
+/// know whether the first disk is back, so the command looks for both directories, and prefers the later one.
+fn start_command_for_either_disk(process: &Process) -> Option<String> {
+    let stem = process.data_dir.strip_suffix("-n1.packmaster")?;
+    let last = quoted(&process.config);
+    let first = quoted(&format!("{stem}.packmaster/{CONFIG_FILE_NAME}"));
+    (has_generated_configuration(process) && process.overrides.is_empty())
+        .then(|| format!("packmaster node --config \"$(ls {last} || ls {first})\""))
 }
 
 /// The node's configuration file and `--set` options, without secrets: viewers read the advice.

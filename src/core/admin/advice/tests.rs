@@ -34,6 +34,24 @@ fn units_are_started_by_systemd_and_processes_directly() {
 }
 
 #[test]
+fn a_first_node_that_has_joined_again_is_started_from_either_disk() {
+    let start = |dir: &str| {
+        let (data_dir, config) = (dir.to_owned(), format!("{dir}/packmaster.toml"));
+        let process = Process { data_dir, config, overrides: Vec::new(), ..process("") };
+        Advice::Start { at: at(Some(process)) }.command()
+    };
+    assert_eq!(
+        start("/srv/shop-n1.packmaster"),
+        "packmaster node --config \"$(ls /srv/shop-n1.packmaster/packmaster.toml \
+         || ls /srv/shop.packmaster/packmaster.toml)\""
+    );
+    assert_eq!(
+        start("/srv/shop-n3.packmaster"),
+        "packmaster node --config /srv/shop-n3.packmaster/packmaster.toml"
+    );
+}
+
+#[test]
 fn a_node_that_its_playground_restarts_is_not_to_be_started_by_hand() {
     let at = at(Some(Process { playground_restarts: true, ..process("") }));
     assert_eq!(
