@@ -21,8 +21,11 @@ const SHORT_STALLS: usize = 12;
 
 impl World {
     pub(super) fn last_stalls(&mut self) {
-        let has_other_end = self.options.hindrance.is_some() || self.options.busy.is_some();
-        if !self.options.pulses || self.options.faults || has_other_end {
+        if !self.options.pulses || self.options.faults || self.options.hindrance.is_some() {
+            return;
+        }
+        // No other node can notice the stall of a single node, or replace that node.
+        if self.options.nodes == 1 {
             return;
         }
         // The election that ends a pack would be taken for a replacement of the master.
