@@ -5,7 +5,7 @@
 //! * **WorkEnds:** the work ends within a bound that follows from the bytes and the speeds. The status reports a node
 //!   that cannot gain on the clients, and no other one.
 //! * **WorkHarmsNobody:** the work causes no election of its own accord, no node counts as down, no pack is cancelled,
-//!   and small commits do not wait long.
+//!   and a small commit waits only for what the product puts ahead of it (`small_commit_us`, `election_us`).
 
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AddMember, ConfigSet, Pack, PackVerb, Promote};
@@ -27,6 +27,15 @@ const SMALL_WRITER_REST_US: u64 = 60_000;
 pub(super) const STARVED_SHARE: u64 = 8;
 /// For the decisions of Raft, and the time that the leader leaves between two of them.
 const DECISIONS_US: u64 = 10_000_000;
+/// The longest random delays on the way of a commit: four messages between nodes of 3 ms, two batches of a disk of
+/// 5 ms, and 5 ms to and from the client. The rest is for the steps of the cores.
+const DELAYS_US: u64 = 40_000;
+/// The rounds of an election, each with such delays: the fence, the reports, the decision, and the epoch start.
+const ELECTION_ROUNDS: u64 = 4;
+/// `Timing::report_grace_ms`: an election waits this long for a voter that the majority does not need.
+const REPORT_GRACE_US: u64 = 150_000;
+/// What may wait for the next file on the disk's thread (BackgroundIsBounded).
+const BACKGROUND_BYTES: u64 = (1 << 20) / SCALE;
 const REPORTED_WITHIN_US: u64 = 120_000_000;
 /// A node has caught up if it lacks at most this many of the committed transactions.
 const LAG_MAX: u64 = 20;
@@ -46,6 +55,8 @@ pub(super) struct BusyClients {
     bytes_per_s: u64,
     /// The setting `pack.rate`.
     job_rate: Option<u64>,
+    /// The number of small commits whose time was checked.
+    small_commits: u64,
 }
 
 impl World {
@@ -74,7 +85,7 @@ impl World {
             "violated WorkHarmsNobody: {} elections instead of {elections}, or a cancelled pack",
             self.fences.len() - fences
         );
-        self.check_small_commits();
+        self.await_small_commits();
         self.count("work beside clients that never pause");
         (self.busy, self.watched) = (BusyClients::default(), None);
         self.rest_equal();
@@ -219,7 +230,7 @@ impl World {
             "the clients write only {} bytes a second",
             self.busy.bytes_per_s
         );
-        (self.watched, self.slowest_us) = (Some(small), 0);
+        self.watched = Some(small);
         self.trace.line(format_args!(
             "{work:?} beside {} bytes a second in commits of {commit_bytes}",
             self.busy.bytes_per_s
@@ -259,16 +270,49 @@ impl World {
         self.busy.bulk_writer.map_or(0, |(_, bytes)| bytes as u64)
     }
 
-    /// A small commit may wait for a large one, and at the switch for that one's way into the new file.
-    fn check_small_commits(&self) {
+    /// A small commit may wait for a large one, and for two batches of a disk: the running one and its own. Each batch
+    /// may have bytes for the next file.
+    fn small_commit_us(&self) -> u64 {
+        DELAYS_US + self.commit_us(self.bulk_bytes()) + 2 * self.rechain_us(BACKGROUND_BYTES)
+    }
+
+    /// What an election adds to that. It waits until a large commit is durable and has reached the new file.
+    fn election_us(&self) -> u64 {
         let bytes = self.bulk_bytes();
-        let allowed_us =
-            SECOND_US + 2 * self.commit_us(bytes) + physics::job_us(2 * bytes, self.speeds().disk);
+        let rounds_us = ELECTION_ROUNDS * DELAYS_US + REPORT_GRACE_US;
+        rounds_us + self.commit_us(bytes) + self.rechain_us(bytes)
+    }
+
+    /// Each byte is read and written.
+    fn rechain_us(&self, bytes: u64) -> u64 {
+        physics::job_us(2 * bytes, self.speeds().disk)
+    }
+
+    /// Checks the time of a commit of the small writer, which is acknowledged now.
+    pub(super) fn check_small_commit(&mut self, sent_at: u64) {
+        if self.options.busy.is_none() {
+            return;
+        }
+        self.busy.small_commits += 1;
+        let election_us = self.election_us();
+        let meets_election = self.fences.last().is_some_and(|(at, _)| sent_at < at + election_us);
+        let allowed_us = self.small_commit_us() + if meets_election { election_us } else { 0 };
         assert!(
-            self.slowest_us <= allowed_us,
+            self.now - sent_at <= allowed_us,
             "violated WorkHarmsNobody: a small commit took {} ms beside the work; {} ms are allowed",
-            self.slowest_us / 1000,
+            (self.now - sent_at) / 1000,
             allowed_us / 1000
+        );
+    }
+
+    /// Most work ends with an election, so the commit that has waited for it is acknowledged only after the work.
+    fn await_small_commits(&mut self) {
+        let wanted = self.busy.small_commits + 2;
+        let end = self.now + self.commit_within_us();
+        assert!(
+            self.until(end, |world| world.busy.small_commits >= wanted),
+            "violated WorkHarmsNobody: small commits do not continue after the work;{}",
+            self.ledger.describe()
         );
     }
 

@@ -236,6 +236,7 @@ impl World {
             let is_small = 2 * self.clients[client].sending_bytes < self.small_commit_max;
             if self.watched == Some(client) && is_small {
                 self.slowest_us = self.slowest_us.max(self.now - sent_at);
+                self.check_small_commit(sent_at);
             }
             self.proxies.have_acknowledged.extend(node.checked_sub(self.hosts.len()));
             self.note_large(client);
