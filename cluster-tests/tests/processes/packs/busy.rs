@@ -1,6 +1,10 @@
-//! A pack beside a writer that never pauses: it ends, causes no other election, and loses no commit.
+//! A pack beside a writer that never pauses: it lets commits through, ends at its first attempt, and loses no commit.
 //!
-//! `pack.rate` makes each phase last long enough for the writer to commit in it.
+//! The switch must be the only election. That shows only that the pack asks for no other one, and never silences the
+//! master for 2 s, or for 5 s beside a commit of 50 MB. The shipped limit is 0.2 to 0.5 s, but a busy machine can
+//! exceed that without a pack. The simulator checks the shipped timing (`WorkHarmsNobody`).
+//!
+//! `pack.rate` gives the writer time to commit in each phase.
 
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::permit;
@@ -28,8 +32,25 @@ fn start_pack(cluster: &Cluster) -> u64 {
     epoch
 }
 
+/// Starts a pack that would take minutes, waits for commits beside it, and then lets it continue at `rate`. So the
+/// writer meets the pack on a machine of any speed. Returns the epoch before the pack.
+fn start_pack_beside_commits(cluster: &Cluster, rate: &str) -> u64 {
+    set(cluster, "pack.rate", "200KB");
+    let epoch = start_pack(cluster);
+    cluster.wait_for("the pack", |cluster| cluster.try_status().ok()?.pack);
+    cluster.wait_for_commits(2);
+    assert_eq!(generation(&cluster.status()), 1, "the commits have waited for the end of the pack");
+    set(cluster, "pack.rate", rate);
+    epoch
+}
+
 /// Stops the writer only when every node has the new generation and has taken commits in it. Then checks the files.
-fn finish_pack(cluster: Cluster, epoch_before: u64, running: RunningWriter, others: &[Writer]) {
+fn finish_pack_at_first_attempt(
+    cluster: Cluster,
+    epoch_before: u64,
+    running: RunningWriter,
+    others: &[Writer],
+) {
     cluster.wait_for("the new generation on every node", |cluster| {
         let status = cluster.try_status().ok()?;
         assert!(status.epoch <= epoch_before + 1, "{}", cluster.ctl(&["history"]).stdout);
@@ -46,13 +67,13 @@ fn finish_pack(cluster: Cluster, epoch_before: u64, running: RunningWriter, othe
     cluster.finish();
 }
 
+/// No commit occupies the master's core for long, so the cluster tolerates less silence than a steady one.
 fn pack_beside_uploads(bytes: usize) {
     permit::take();
-    let cluster = Cluster::start();
-    set(&cluster, "pack.rate", "16MiB");
+    let cluster = Builder::default().set("timing.silence_ms=2000").start();
     let writer = writer_after(&cluster, Pattern::Uploads { bytes }, 8 * MIB).start(3 * MIB);
-    let epoch = start_pack(&cluster);
-    finish_pack(cluster, epoch, writer, &[]);
+    let epoch = start_pack_beside_commits(&cluster, "16MiB");
+    finish_pack_at_first_attempt(cluster, epoch, writer, &[]);
 }
 
 #[test]
@@ -89,15 +110,14 @@ fn a_pack_ends_after_a_commit_of_50_mb_while_the_slaves_are_ready() {
     set(&cluster, "pack.rate", "500KB");
     large.commit().expect("commit");
     set(&cluster, "pack.rate", "0");
-    finish_pack(cluster, epoch, small, &[earlier, large]);
+    finish_pack_at_first_attempt(cluster, epoch, small, &[earlier, large]);
 }
 
 #[test]
 fn a_slow_pack_of_one_node_ends_beside_an_import() {
     permit::take();
     let cluster = Builder::default().nodes(1).start();
-    set(&cluster, "pack.rate", "8MiB");
     let writer = writer_after(&cluster, Pattern::Import, 10 * MIB).start(2 * MIB);
-    let epoch = start_pack(&cluster);
-    finish_pack(cluster, epoch, writer, &[]);
+    let epoch = start_pack_beside_commits(&cluster, "8MiB");
+    finish_pack_at_first_attempt(cluster, epoch, writer, &[]);
 }
