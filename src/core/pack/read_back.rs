@@ -2,6 +2,8 @@
 //!
 //! The checksums of a file's blocks come from the bytes that were written. So they do not show a record that has
 //! changed in memory before that, and the only voter has no other node's base to compare with.
+//!
+//! The read usually comes from the page cache, so this check covers memory and not the disk.
 
 use std::sync::Arc;
 
