@@ -17,7 +17,8 @@ const SMALL_MAX: u64 = 1 << 32;
 const SECONDS_MAX: u64 = 1 << 38;
 
 /// These are only compared, and may have any value.
-const IDENTITIES: [&str; 7] = ["boot", "id", "incarnation", "node", "pid", "raft_leader", "target"];
+const IDENTITIES: [&str; 8] =
+    ["boot", "drained_for", "id", "incarnation", "node", "pid", "raft_leader", "target"];
 
 /// Reduces each number that exceeds its limit to that limit.
 pub fn clamp_heartbeat(beat: &mut Beat) {

@@ -89,7 +89,7 @@ impl Role {
         beat.in_step = self.is_in_sync(cx);
         beat.failing = self.failure_reason(cx).unwrap_or_default();
         beat.space = cx.file.has_disk_reserve().then(|| DiskSpace {
-            commit_bytes: cx.file.space_for_commits_bytes().min(crate::plausible::AMOUNT_MAX),
+            commit_bytes: cx.file.space_for_commits_bytes().min(crate::AMOUNT_MAX),
             is_full: cx.file.is_disk_full(),
             is_only_failure: !beat.failing.is_empty() && self.non_space_failure_text(cx).is_none(),
             ..DiskSpace::default()

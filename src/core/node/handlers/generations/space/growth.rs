@@ -79,7 +79,7 @@ pub fn bytes_per_day(bytes: u64, passed_us: u64) -> Option<u64> {
         return None;
     }
     let daily = u128::from(bytes) * u128::from(DAY_US) / u128::from(passed_us);
-    Some(u64::try_from(daily).unwrap_or(u64::MAX))
+    Some(daily.min(crate::AMOUNT_MAX.into()) as u64)
 }
 
 #[cfg(test)]
