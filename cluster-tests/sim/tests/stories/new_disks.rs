@@ -21,17 +21,15 @@ scenario!(
     /// The last heartbeat from the old disk says why its process has ended, and none from the new disk counts.
     #[seeds(3, may_miss = 0)]
     fn a_new_disk_in_place_of_a_full_one_is_admitted(setup: &mut Setup) {
-        let cluster = setup.with_disks_of_mib(64).start_voters(3);
+        let cluster = setup.start_voters(3);
         cluster.commit(3);
         let [master, slave] = cluster.master_and_slaves();
-        cluster.fill_disk(slave);
-        cluster.keep_committing(3);
-        cluster.wait_until("the slave has stopped", |cluster| {
-            cluster.is_shown_as_stopped(master, slave)
-        });
-        cluster.dismiss_clients();
-        cluster.lose_disk(slave, millis(200));
-        cluster.free_disk(slave);
+        cluster.refuse_writes_for(slave, millis(300));
+        cluster.begin_commit(master);
+        cluster.wait_for_exit(slave);
+        cluster.lose_disk(slave, millis(500));
+        cluster.pass(millis(100));
+        cluster.expect("the slave has said why", cluster.is_shown_as_stopped(master, slave));
         cluster.pass(millis(1500));
         cluster.follow_advice_of(master);
     }

@@ -105,7 +105,9 @@ scenario!(
         let is_announced = |cluster: &Scenario| {
             cluster.ledger().sometimes.contains_key("commit announced before its flip is durable")
         };
-        for _ in 0..60 {
+        // A commit must come between the pack's readiness and the fence.
+        cluster.slow_down_disk(VOTER, 30);
+        for _ in 0..30 {
             cluster.keep_committing(2);
             let generation = cluster.generation();
             cluster.start_pack();

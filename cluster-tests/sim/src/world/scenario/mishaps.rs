@@ -6,6 +6,7 @@ use packmaster_core::node::Input;
 use packmaster_core::storage::task::RECOVERING;
 
 use super::{INDEFINITELY, Scenario, as_us};
+use crate::faults::Fault;
 use crate::world::operator::OperatorResult;
 
 impl Scenario {
@@ -24,6 +25,11 @@ impl Scenario {
         self.world.wipe(node);
         self.world.hosts[node].damaged = true;
         self.world.look(node);
+    }
+
+    /// Every write of the node fails for this time, since its disk is full.
+    pub fn refuse_writes_for(&mut self, node: usize, time: Duration) {
+        self.world.inject(&Fault::DiskFull { node, nearly_us: 0, us: as_us(time) });
     }
 
     /// A bit of the data file flips under the running node.
