@@ -54,7 +54,7 @@ impl World {
         Some(MemoryLimit {
             bytes: 4 * commit_bytes,
             commit_bytes,
-            commit_objects: u64::MAX,
+            commit_objects: packmaster_core::AMOUNT_MAX,
             holder,
         })
     }

@@ -19,14 +19,16 @@ scenario!(
 
 scenario!(
     /// The last heartbeat from the old disk says why its process has ended, and none from the new disk counts.
-    #[seeds(3, may_miss = 0)]
+    /// In some seeds the power fails too, and that heartbeat is lost.
+    #[seeds(5, may_miss = 3)]
     fn a_new_disk_in_place_of_a_full_one_is_admitted(setup: &mut Setup) {
         let cluster = setup.start_voters(3);
         cluster.commit(3);
         let [master, slave] = cluster.master_and_slaves();
         cluster.refuse_writes_for(slave, millis(300));
-        cluster.begin_commit(master);
+        cluster.begin_large_commit(master, 0, 8000);
         cluster.wait_for_exit(slave);
+        cluster.pass(millis(8));
         cluster.lose_disk(slave, millis(500));
         cluster.pass(millis(100));
         cluster.expect("the slave has said why", cluster.is_shown_as_stopped(master, slave));

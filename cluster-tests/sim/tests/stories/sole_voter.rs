@@ -105,18 +105,25 @@ scenario!(
         let is_announced = |cluster: &Scenario| {
             cluster.ledger().sometimes.contains_key("commit announced before its flip is durable")
         };
-        // A commit must come between the pack's readiness and the fence.
-        cluster.slow_down_disk(VOTER, 30);
-        for _ in 0..30 {
-            cluster.keep_committing(2);
+        cluster.slow_down_disk(VOTER, 10);
+        for _ in 0..40 {
+            cluster.wait_for_equal_files();
+            cluster.pass(millis(300));
+            cluster.prepare_commits(&[(VOTER, 0)]);
             let generation = cluster.generation();
             cluster.start_pack();
+            // The commit must come between the pack's readiness and the fence.
+            cluster.wait_until("the voter is ready", |cluster| {
+                cluster.ledger().says(VOTER).phase == "ready" || cluster.generation() > generation
+            });
+            cluster.send_prepared_commit(VOTER);
             cluster.wait_until("the pack ends", |cluster| {
                 is_announced(cluster) || cluster.generation() > generation
             });
             if is_announced(cluster) {
                 break;
             }
+            cluster.wait_for_client(VOTER);
         }
         cluster.expect("a commit is announced by a new chain", is_announced(cluster));
         cluster.power_off_for(VOTER, millis(10));
