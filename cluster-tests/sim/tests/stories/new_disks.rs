@@ -19,16 +19,25 @@ scenario!(
 
 scenario!(
     /// The last heartbeat from the old disk says why its process has ended, and none from the new disk counts.
-    /// In some seeds the power fails too, and that heartbeat is lost.
-    #[seeds(5, may_miss = 3)]
+    #[seeds(3, may_miss = 0)]
     fn a_new_disk_in_place_of_a_full_one_is_admitted(setup: &mut Setup) {
         let cluster = setup.start_voters(3);
         cluster.commit(3);
         let [master, slave] = cluster.master_and_slaves();
-        cluster.refuse_writes_for(slave, millis(300));
-        cluster.begin_large_commit(master, 0, 8000);
-        cluster.wait_for_exit(slave);
-        cluster.pass(millis(8));
+        // That heartbeat is often lost with the connection.
+        for _ in 0..20 {
+            cluster.wait_for_equal_files();
+            cluster.pass(seconds(1));
+            cluster.prepare_commits(&[(master, 8000)]);
+            cluster.refuse_writes_for(slave, millis(100));
+            cluster.send_prepared_commit(master);
+            cluster.wait_for_exit(slave);
+            cluster.pass(millis(8));
+            if cluster.is_shown_as_stopped(master, slave) {
+                break;
+            }
+            cluster.wait_until("the slave starts", |cluster| cluster.is_running(slave));
+        }
         cluster.lose_disk(slave, millis(500));
         cluster.pass(millis(100));
         cluster.expect("the slave has said why", cluster.is_shown_as_stopped(master, slave));

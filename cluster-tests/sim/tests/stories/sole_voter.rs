@@ -105,29 +105,32 @@ scenario!(
         let is_announced = |cluster: &Scenario| {
             cluster.ledger().sometimes.contains_key("commit announced before its flip is durable")
         };
-        cluster.slow_down_disk(VOTER, 10);
-        for _ in 0..40 {
+        let second = cluster.add_client(VOTER);
+        for _ in 0..200 {
             cluster.wait_for_equal_files();
-            cluster.pass(millis(300));
-            cluster.prepare_commits(&[(VOTER, 0)]);
+            cluster.pass(millis(50));
+            cluster.prepare_commits(&[(VOTER, 17_000), (second, 0)]);
             let generation = cluster.generation();
             cluster.start_pack();
-            // The commit must come between the pack's readiness and the fence.
+            // Both commits must come between the pack's readiness and the fence. A job re-chains the long one, so the
+            // short one gets into the next file only after the voter's promise.
             cluster.wait_until("the voter is ready", |cluster| {
                 cluster.ledger().says(VOTER).phase == "ready" || cluster.generation() > generation
             });
             cluster.send_prepared_commit(VOTER);
+            cluster.wait_for_client(VOTER);
+            cluster.send_prepared_commit(second);
             cluster.wait_until("the pack ends", |cluster| {
                 is_announced(cluster) || cluster.generation() > generation
             });
             if is_announced(cluster) {
                 break;
             }
-            cluster.wait_for_client(VOTER);
+            cluster.wait_for_client(second);
         }
         cluster.expect("a commit is announced by a new chain", is_announced(cluster));
         cluster.power_off_for(VOTER, millis(10));
-        cluster.commit(2);
+        cluster.pass(seconds(2));
         cluster.wait_for_equal_files();
     }
 );
