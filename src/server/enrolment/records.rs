@@ -150,7 +150,7 @@ impl Records {
 
     fn read_enrolment(&mut self, home: &EnrolmentDirectory) {
         self.has_configuration = self.exists(&home.configuration());
-        self.has_left = self.exists(&home.left());
+        self.has_left = self.keep(&home.left(), Path::metadata).is_some_and(|it| !it.is_dir());
         self.is_new_database_ordered = self.exists(&new_database_order_path(home));
         self.copy = self.json(&copy_record_path(home)).unwrap_or_default();
         if self.has_configuration && self.keep(&home.configuration(), check_readable).is_some() {

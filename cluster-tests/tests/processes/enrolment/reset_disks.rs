@@ -12,7 +12,7 @@ fn take_snapshot(hosts: &Hosts, host: usize) {
 }
 
 fn reset(hosts: &Hosts, host: usize) {
-    hosts.type_in(host, &format!("rm -r ./*; mv ../snapshot-{host}/* ."));
+    hosts.type_in(host, &format!("rm -rf ./* .*.exited-*; mv ../snapshot-{host}/* ."));
 }
 
 fn start(hosts: &mut Hosts, host: usize) -> Terminal {
