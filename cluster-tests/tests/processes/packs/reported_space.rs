@@ -78,7 +78,7 @@ fn a_start_without_space_removes_an_unfinished_base_and_then_older_files() {
     let mut cluster = node_with_older_files();
     cluster.kill(0);
     let data = cluster.nodes[0].data.clone();
-    fs::write(data.join("building-4.durus"), vec![0; 1 << 20]).unwrap();
+    fs::write(data.join("fetching-g00000004-00000000.durus"), vec![0; 1 << 20]).unwrap();
     // The start must set this torn transaction aside, which takes more than the reserve and that base.
     let mut content = fs::read(cluster.nodes[0].file()).unwrap();
     content.extend((7u64 << 20).to_be_bytes());
@@ -89,7 +89,7 @@ fn a_start_without_space_removes_an_unfinished_base_and_then_older_files() {
     cluster.wait_logged(0, "removing a file that this node can do without", 2);
     let log = cluster.nodes[0].log_text();
     let removals = Vec::from_iter(log.lines().filter(|line| line.contains("can do without")));
-    assert!(removals[0].contains("building-4") && removals[1].contains(FIRST_FILE), "{removals:?}");
+    assert!(removals[0].contains("fetching") && removals[1].contains(FIRST_FILE), "{removals:?}");
     cluster.wait_for("a master", |cluster| cluster.try_status().ok()?.master);
     StockClient::connect(cluster.nodes[0].durus).commit("root['n'] += 1");
     cluster.finish();
