@@ -76,6 +76,8 @@ fn a_new_disk_takes_the_place_of_a_lost_one() {
     assert!(early.code == Some(1) && early.stderr.contains("does not answer"), "{early:?}");
     cluster.launch(slave);
     let typed = cluster.advice(other, &format!("ctl member replace {name}"));
+    let verify = cluster.ctl_on(slave, &["verify", "--wait"]);
+    assert!(verify.code == Some(1), "{verify:?}");
     let told = cluster.type_line(&format!("{typed} --dry-run")).done().stdout;
     assert!(told.contains("would be admitted"), "{told}");
     cluster.type_line(&typed).done();

@@ -19,6 +19,7 @@ use packmaster_proto::control::{
     RebaseMethod, RebaseProgress, Rebases, Rot, Scrubbing,
 };
 
+pub(crate) use self::exclusion::is_shut_out;
 use self::lag::{compute_lag, reported_position, reported_tip};
 use self::safety::check_eligible;
 use self::summary::{CATCHING_UP_LAG_S_MIN, Place, Summary};

@@ -119,6 +119,22 @@ fn the_advice_starts_the_first_node_when_its_first_disk_is_back() {
     });
 }
 
+#[test]
+fn a_replaced_disk_lists_nothing_from_its_old_state() {
+    under_clients(|site| {
+        cause(Mishap::ReplacedDiskReturns, site, 2);
+        site.nodes[2] = Some(site.hosts.start(2, "packmaster join"));
+        for listing in ["history", "generations"] {
+            wait::until_ok("the refusal", || {
+                match site.hosts.attempt(2, &format!("packmaster ctl {listing}")) {
+                    Err(printed) if printed.contains("ask another node") => Ok(()),
+                    Ok(printed) | Err(printed) => Err(printed),
+                }
+            });
+        }
+    });
+}
+
 /// The node also sets its Raft log aside itself, if it reaches a member before the revocation does.
 #[test]
 fn the_advice_readmits_a_revoked_disk_without_a_raft_log() {

@@ -33,6 +33,17 @@ pub(in crate::admin) fn of_answering_node(view: &ClusterView) -> Option<Exclusio
     }
 }
 
+/// Whether the cluster goes on without the answering node's disk. Certificates that have expired do not count, since
+/// they may part all nodes from each other.
+pub fn is_shut_out(view: &ClusterView) -> bool {
+    let voters = view.raft_voters();
+    let refuses = |id: &&NodeId| {
+        refuses_answering_node(view, **id)
+            && view.own_turn_away_cause(**id) == Some(OddityKind::RefusesCertificate)
+    };
+    view.own_disk_is_strange || voters.iter().filter(refuses).count() >= majority(voters.len())
+}
+
 fn is_outdated(view: &ClusterView, id: NodeId, beat: &Beat) -> bool {
     beat.quarantined
         .as_ref()

@@ -13,6 +13,7 @@ use prost::Message;
 use serde::{Deserialize, Serialize};
 
 pub use self::local_answers::cluster_view;
+use crate::admin::status::is_shut_out;
 use crate::admin::{done_reply, refusal};
 use crate::control::{ApplyOutcome, Refusal};
 use crate::delays::{FORWARD_AGAIN_MS, LEADER_WAIT_MS, REQUEST_FORGOTTEN_MS, RetryTimer};
@@ -108,6 +109,14 @@ fn refusal_without_raft_log(cx: &Context) -> Option<String> {
     Some(format!("ask another node; this node is not taking part in the cluster: {why}"))
 }
 
+/// A disk that the cluster has replaced gets no Raft log, so its history and its generations are out of date.
+fn refusal_of_stale_listing(request: &AdminRequest, own: &Beat, cx: &Context) -> Option<String> {
+    let is_listing = matches!(request.verb, Some(Verb::History(_) | Verb::Generations(_)));
+    let why =
+        "ask another node; the cluster does not admit this one, so what it knows is out of date";
+    (is_listing && is_shut_out(&local_answers::cluster_view(own, cx))).then(|| why.to_owned())
+}
+
 /// The state that a request acts on, as this node knows it now.
 pub fn state_seen_by_request(request: &AdminRequest, cx: &Context) -> Seen {
     let state = &cx.control;
@@ -143,7 +152,8 @@ impl AdminRequestHandler {
     /// Handles an administrator's request. If this node cannot answer it alone, the request waits for the Raft leader.
     pub fn on_admin(&mut self, request: u64, message: AdminRequest, own: &Beat, cx: &mut Context) {
         if !matches!(message.verb, Some(Verb::Status(_)))
-            && let Some(why) = refusal_without_raft_log(cx)
+            && let Some(why) =
+                refusal_without_raft_log(cx).or_else(|| refusal_of_stale_listing(&message, own, cx))
         {
             let outcome = Outcome::Elsewhere.into();
             return cx.answer_request(request, AdminReply { outcome, ..refusal(message.id, why) });

@@ -247,6 +247,12 @@ impl ScrubScheduler {
             let why = cx.voter.quarantine_reason();
             return Err(format!("this node is quarantined: {why}").into());
         }
+        if cx.voter.is_awaiting_raft_log() {
+            return Err(
+                "this node takes no part yet: `packmaster ctl status` says what it waits for"
+                    .into(),
+            );
+        }
         if members::is_witness(cx) {
             return Err("this node is a witness, and has no data to verify".into());
         }

@@ -90,8 +90,11 @@ fn no_new_disk_rejection(member: &Member, seen: &Seen, cx: &Context) -> Rejectio
     // A new process accepts connections before its first heartbeat has shown its disk.
     let is_running = peers::is_peer_alive(*id, cx) && cx.peers.health().heartbeat(*id).is_some()
         || *id == cx.setup.id;
-    let now =
-        if is_running { "runs on the disk that the cluster knows" } else { "does not answer" };
+    let now = if is_running {
+        "runs on the disk that the cluster knows. If that is the new one, nothing is left to do"
+    } else {
+        "does not answer"
+    };
     let why = format!(
         "no new disk of {name} is waiting to be admitted: {name} {now}. To replace its disk, first start {name} with \
          an empty data directory"
