@@ -11,7 +11,7 @@ use super::markers::{self, Marker, MarkerKind, NoPlaceForMarker};
 use crate::config::HostSystemFiles;
 use crate::system::{follow_links, parent};
 
-const MARKER_TEXT: &str = "packmaster has a data directory on the disk of this mount point, and starts no node \
+const MARKER_TEXT: &str = "A node has its data directory on the disk of this mount point, and no node starts \
     without that disk while this file exists.\n";
 const MOUNT_KEY: &str = "mount: ";
 

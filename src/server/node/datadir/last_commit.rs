@@ -21,7 +21,7 @@ use crate::runtime::process_info::IN_PLAYGROUND;
 use crate::system::{normalise_path, parent, wall_us};
 
 const MARKER_TEXT: &str =
-    "packmaster reports a loss if it starts in this directory without this commit.\n";
+    "A node reports a loss if it starts in this directory without this commit.\n";
 const COMMIT_KEY: &str = "last commit: ";
 
 /// The marker of one data directory. It need not exist.
