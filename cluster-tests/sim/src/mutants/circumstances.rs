@@ -114,7 +114,7 @@ pub fn options_for(mutant: Mutant) -> Options {
             favour: vec![(weight::PACK, 60), (weight::PROMOTE, 30)],
             ..usual
         },
-        M::LateStartTaken | M::LatePromoteTaken | M::LateSettingTaken => Options {
+        M::LateStartTaken | M::LatePromoteTaken => Options {
             clients: 1,
             every_us: Some(100_000),
             favour: vec![
@@ -129,7 +129,7 @@ pub fn options_for(mutant: Mutant) -> Options {
         M::FirstBaseForGood => {
             Options { every_us: Some(400_000), favour: vec![(weight::ROT, 0)], ..usual }
         }
-        M::CutLeftOut | M::CutStillDurable => Options {
+        M::CutStillDurable => Options {
             clients: 10,
             every_us: Some(200_000),
             favour: vec![(weight::CUT, 40), (weight::LOSSY, 20), (weight::STALL, 20)],

@@ -28,6 +28,7 @@ mod five_nodes;
 mod forks;
 mod full_disks;
 mod idle;
+mod late;
 mod leftovers;
 mod local;
 mod losses;
@@ -104,6 +105,10 @@ pub fn story_for(mutant: Mutant) -> Option<Story> {
         M::BlockingAllUnadvised => {
             advice::the_advice_ends_durability_all_if_that_blocks_an_election
         }
+        M::AckBeforePromise => late::a_slave_acknowledges_nothing_before_its_promise_is_durable,
+        M::ProvedByTimeAlone => late::a_node_that_starts_cut_off_takes_no_part,
+        M::LateSettingTaken => late::a_late_setting_does_not_undo_a_newer_one,
+        M::CutLeftOut => forks::nothing_of_a_long_commit_stays_after_its_cut,
         M::WrongBuilderStays => packs::a_master_that_finds_its_base_wrong_hands_over,
         M::AllTakesCommitsWithMost => status::durability_all_takes_no_commits_without_a_voter,
         M::NeededVoterLeaves => members::a_needed_voter_stays_until_the_absent_one_is_removed,

@@ -205,3 +205,24 @@ fn replace_master_that_is_ahead(cluster: &mut Scenario) -> usize {
     cluster.commit(2);
     master
 }
+
+scenario!(
+    /// What is cut off is longer than all that the next master writes in its place.
+    #[seeds(3, may_miss = 0)]
+    fn nothing_of_a_long_commit_stays_after_its_cut(setup: &mut Setup) {
+        let cluster = setup.start_voters(3);
+        cluster.commit(3);
+        let master = cluster.master();
+        cluster.prepare_commits(&[(master, 20_000)]);
+        cluster.cut_off(master);
+        let seq = cluster.last_seq(master);
+        cluster.send_prepared_commit(master);
+        cluster.wait_until("the master has the commit", |cluster| cluster.last_seq(master) > seq);
+        cluster.hang_up(master);
+        cluster.kill(master);
+        cluster.wait_for_successor(master);
+        cluster.bring_back(master);
+        cluster.wait_for_equal_files();
+        cluster.expect_branches(&["orphan made"]);
+    }
+);
