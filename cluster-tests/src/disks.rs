@@ -210,6 +210,11 @@ impl SlowDisk {
         self.say(&format!("0 {ms}"));
     }
 
+    /// Lets every sync take the time that its bytes need at this rate. `set_ms` ends that.
+    pub fn set_kib_per_s(&self, rate: u64) {
+        self.say(&format!("0 0 {rate}"));
+    }
+
     fn say(&self, how_slow: &str) {
         // The rename replaces the file at once. An empty file would mean no delay.
         let fresh = self.control.with_extension("new");
