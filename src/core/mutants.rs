@@ -385,6 +385,9 @@ mutants! {
     BaseUnchecked: "a base is checked against the records that it was built from", "packmaster 0.7.0";
     WrongBuilderStays: "a master that finds its own base wrong hands over, and the pack goes on", "design";
     WrongBaseForgotten: "the status names a node with a wrong or differing base, also after its restart", "design";
+    // Queues.
+    DiskQueueUnbounded: "the master takes no commit while too much waits for its own disk", "packmaster 0.8.0";
+    WindowIgnoresMemory: "a slave is sent no more at a time than its memory limit allows", "packmaster 0.8.0";
     // Commits and memory.
     ResentWithoutEnd: "a commit is abandoned after a few masters have failed with it", "packmaster 0.6.0";
     ResentForNobody: "a commit whose client has left is not sent again after a failure", "packmaster 0.6.0";

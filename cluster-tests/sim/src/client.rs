@@ -117,6 +117,9 @@ pub struct Client {
     pub heap: usize,
     /// Size of the data of its last commit in bytes.
     pub sending_bytes: u64,
+    pub longest_commit_bytes: u64,
+    /// Each of its commits has this many further bytes.
+    pub padding_bytes: usize,
     /// The greatest number of invalidations that the client has received in one answer.
     pub told_most: usize,
     /// The client reads its answers slowly.
@@ -186,6 +189,8 @@ impl Client {
             heap: 0,
             told_most: 0,
             sending_bytes: 0,
+            longest_commit_bytes: 0,
+            padding_bytes: 0,
             reads_slowly: false,
             only_counter: None,
             only_rows: Vec::new(),
@@ -530,6 +535,7 @@ impl Client {
             data.extend_from_slice(&record);
         }
         self.sending_bytes = data.len() as u64;
+        self.longest_commit_bytes = self.longest_commit_bytes.max(self.sending_bytes);
         [&(data.len() as u32).to_be_bytes()[..], &data].concat()
     }
 
@@ -669,7 +675,7 @@ impl Client {
                     false if rng.chance(150) => rng.index(3000),
                     false => rng.index(40),
                 };
-                let filler = filler + std::mem::take(&mut self.large);
+                let filler = filler + std::mem::take(&mut self.large) + self.padding_bytes;
                 let filler = filler + std::mem::take(&mut self.large_commit) / self.writes.len();
                 self.commit(filler)
             }

@@ -40,6 +40,7 @@ mod operator;
 mod process;
 mod progress;
 mod proxies;
+mod queues;
 mod recovery;
 mod report;
 mod requests;
@@ -117,6 +118,7 @@ pub struct World {
     open_requests: BTreeMap<u64, requests::OpenRequest>,
     busy: busy::BusyClients,
     waits: waits::WaitChecker,
+    queues: queues::QueueChecker,
     claims: claims::ClaimChecker,
     memory: memory::CommitWatch,
     copies: copies::Copies,
@@ -281,6 +283,7 @@ impl World {
             open_requests: BTreeMap::new(),
             busy: Default::default(),
             waits: Default::default(),
+            queues: Default::default(),
             claims: claims::ClaimChecker::new(seed),
             memory: Default::default(),
             copies: copies::Copies::default(),
@@ -473,6 +476,7 @@ impl World {
         self.handle(event);
         self.check_claims_if_due();
         self.check_waits_if_due();
+        self.check_send_queues_if_due();
         self.events += 1;
         assert!(self.events < EVENTS_MAX, "violated Liveness: the cluster never becomes idle");
         true

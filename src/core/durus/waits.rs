@@ -41,6 +41,8 @@ pub enum WaitCause {
     DiskSpace,
     /// The master hands over at the end of a pack.
     Handover,
+    /// Too much waits for the master's own disk.
+    MasterDisk,
 }
 
 /// One client that waits.

@@ -166,6 +166,10 @@ impl FollowerProgress {
         self.acked_durable_tip
     }
 
+    pub fn set_window_limit(&mut self, bytes: u64) {
+        self.window.set_limit(bytes);
+    }
+
     /// Whether the slave has confirmed that it takes appends.
     pub fn is_streaming(&self) -> bool {
         self.mode == Mode::Streaming

@@ -54,6 +54,12 @@ impl SendWindow {
         &self.pacing
     }
 
+    /// The window does not grow beyond `bytes`, which must be at least `window_min`.
+    pub fn set_limit(&mut self, bytes: u64) {
+        self.pacing.window_max = bytes;
+        self.window_bytes = self.window_bytes.min(bytes);
+    }
+
     /// Bytes in the next piece of a long transaction. Several pieces fill the window.
     pub fn piece_bytes(&self) -> u64 {
         (self.window_bytes / 4).clamp(self.pacing.piece_min, self.pacing.piece_max)

@@ -279,6 +279,7 @@ impl World {
             return;
         }
         self.ledger.on_arrival(to, from, &message);
+        self.queues.on_arrival(to, &message);
         let from_disk = self.hosts[from].disk_uuid;
         self.put(to, Input::Peer { from: NodeId(from as u64 + 1), from_disk, message });
     }

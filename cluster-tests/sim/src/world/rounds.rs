@@ -229,6 +229,7 @@ impl World {
                 self.trace.line(format_args!("n{} disk {task}: {}", node + 1, describe(&work)));
                 self.process(node).tasks.push((task, work));
                 self.check_background_is_bounded(node);
+                self.check_disk_queue(node);
                 self.disk_next(node);
             }
             Action::RaftPersist { number, record } => {

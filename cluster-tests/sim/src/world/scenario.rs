@@ -12,11 +12,12 @@
 //!   met. The story then continues, because the properties must hold anyway. A test decides how many seeds may miss.
 //!
 //! Nodes are numbered from 0, and each node has one client with the same number. The verbs of a story are in `nodes`,
-//! `clients`, `messages`, `admin`, `mishaps` and `space`.
+//! `clients`, `messages`, `admin`, `mishaps`, `load` and `space`.
 
 mod admin;
 mod clients;
 mod crash_point;
+mod load;
 mod messages;
 mod mishaps;
 mod nodes;

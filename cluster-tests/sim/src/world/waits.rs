@@ -66,6 +66,7 @@ impl World {
                 WaitCause::LargeCommit => "wait for a large commit",
                 WaitCause::DiskSpace => "wait for disk space",
                 WaitCause::Handover => "wait for a handover",
+                WaitCause::MasterDisk => "wait for the master's disk",
             });
         }
     }
@@ -86,8 +87,15 @@ impl World {
         let mut chain = BTreeSet::from([id(first)]);
         loop {
             let Some(name) = &wait.awaited_client else {
-                let is_needless = wait.cause == WaitCause::Handover && !self.ledger.is_packing();
-                return is_needless.then(|| ("a handover without a pack".to_owned(), TRANSFER_US));
+                return match wait.cause {
+                    WaitCause::Handover if !self.ledger.is_packing() => {
+                        wrong("a handover without a pack".to_owned())
+                    }
+                    WaitCause::MasterDisk if !self.is_masters_disk_busy() => {
+                        wrong(format!("c{} waits for a disk that does nothing", id(first)))
+                    }
+                    _ => None,
+                };
             };
             let Some(awaited) = client_named(name) else {
                 return wrong(format!("c{} waits for a client without a name", id(first)));
@@ -117,6 +125,11 @@ impl World {
         let finding =
             format!("c{} waits for space since {asked_us} us, and nothing runs", client.id);
         (!is_helped).then_some((finding, REFUSAL_US))
+    }
+
+    fn is_masters_disk_busy(&self) -> bool {
+        let master = self.ledger.master().and_then(|master| self.hosts[master].process.as_ref());
+        master.is_some_and(|process| process.disk_busy)
     }
 
     fn is_electing(&self) -> bool {

@@ -38,6 +38,7 @@ mod new_disks;
 mod oids;
 mod packs;
 mod quarantine;
+mod queues;
 mod raft_logs;
 mod repeats;
 mod restarts;
@@ -145,6 +146,8 @@ pub fn story_for(mutant: Mutant) -> Option<Story> {
         M::ResentWithoutEnd | M::SuspectsSentTogether => memory::a_commit_kills_only_a_few_masters,
         M::ResentForNobody => memory::a_commit_kills_no_further_master_when_its_client_has_left,
         M::OnlyOwnMemoryCounts => memory::a_commit_must_fit_the_smallest_voter,
+        M::DiskQueueUnbounded => queues::commits_wait_for_the_masters_slow_disk,
+        M::WindowIgnoresMemory => queues::a_slow_slave_gets_only_what_fits_its_memory,
         M::RoomNotAwaited => memory::long_commits_take_turns_and_a_short_one_passes_them,
         M::RoomKeptForLostSender => memory::a_sender_that_has_died_keeps_no_room,
         M::AgainIsTold => repeats::a_question_about_a_commit_waits_for_all_voters,

@@ -70,6 +70,7 @@ pub(in crate::ctl) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Fai
                     tops.push(top.activity);
                     awaited.extend(top.awaited_clients);
                     waiting.extend(top.waiting_clients);
+                    waiting.extend(top.clients_waiting_for_disk);
                 }
                 Err(why) => {
                     let why = printable(why.to_string().lines().next().unwrap_or_default());
@@ -155,6 +156,7 @@ fn render_waiting_clients(waiting: &[WaitingClient], rows: usize) -> String {
             WaitCause::LargeCommit => format!("the large commit of {other}"),
             WaitCause::DiskSpace => "disk space".to_owned(),
             WaitCause::Handover => "a handover to another master".to_owned(),
+            WaitCause::MasterDisk => "the master's disk".to_owned(),
         };
         table.add_row([printable(client), milliseconds(*total_wait_us as f64 / 1000.0), cause]);
     }

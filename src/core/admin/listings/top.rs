@@ -38,6 +38,9 @@ pub struct ActivityWithTurns {
     /// The clients that this node or one of its proxies has kept waiting, the longest waits first.
     #[serde(default)]
     pub waiting_clients: Vec<WaitingClient>,
+    /// Those that have waited for the master's disk. `ctl` of 0.8.0 could not read a list that has this cause.
+    #[serde(default)]
+    pub clients_waiting_for_disk: Vec<WaitingClient>,
 }
 
 /// A client that has waited for one thing in the sampling period.
@@ -45,7 +48,7 @@ pub struct ActivityWithTurns {
 pub struct WaitingClient {
     /// Where the client comes from, and its node or proxy.
     pub client: String,
-    /// `turn`, `memory`, `large_commit`, `disk_space` or `handover`.
+    /// `turn`, `memory`, `large_commit`, `disk_space`, `handover` or `master_disk`.
     pub waits_for: WaitCause,
     /// The client that has the turn, the memory or the large commit; otherwise `null`.
     pub awaited_client: Option<String>,

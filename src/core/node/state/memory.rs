@@ -1,4 +1,4 @@
-//! The lowest memory limit of the data voters, and the commits that it has refused.
+//! The lowest memory limit of the data voters, the commits that it has refused, and how much may wait for a disk.
 
 use packmaster_proto::control::{MemoryLimit, OversizedCommit};
 use serde::{Deserialize, Serialize};
@@ -7,7 +7,7 @@ use super::{Context, peers};
 use crate::delays::{
     MEMORY_LIMITS_READ_MS, OVERSIZED_LOGGED_MS, OVERSIZED_REPORTED_MS, RetryTimer,
 };
-use crate::durus::memory::{describe_oversized, find_oversized};
+use crate::durus::memory::{describe_oversized, disk_queue_bytes_max, find_oversized};
 use crate::types::{NodeId, Now};
 
 /// A proxy chooses its own name, and heartbeats must stay short.
@@ -44,6 +44,20 @@ pub fn update_lowest_limit(cx: &mut Context) {
         others.filter_map(|id| peers::last_known_process(id, cx)).chain([&cx.setup.process]);
     let limits = processes.filter_map(|process| process.memory.as_deref());
     cx.memory.lowest_limit = limits.min_by_key(|limit| limit.commit_bytes).cloned();
+}
+
+/// Whether so much waits for this node's disk that it must not append a commit.
+pub fn is_disk_queue_full(cx: &Context) -> bool {
+    // A transaction stays in memory until all of it is durable. After a flip, tasks for the old file may still wait.
+    let undurable_bytes = cx.file.tip().offset.saturating_sub(cx.file.durable().offset);
+    let bytes_max = disk_queue_bytes_max(cx.setup.process.memory.as_deref(), &cx.setup.pacing);
+    undurable_bytes.max(cx.tasks.pending_write_bytes()) > bytes_max && !mutant!(DiskQueueUnbounded)
+}
+
+/// How many bytes may be on their way to the disk of this slave.
+pub fn window_bytes_max(slave: NodeId, cx: &Context) -> u64 {
+    let process = peers::last_known_process(slave, cx).filter(|_| !mutant!(WindowIgnoresMemory));
+    disk_queue_bytes_max(process.and_then(|process| process.memory.as_deref()), &cx.setup.pacing)
 }
 
 /// Why a commit is refused, if it does not fit. `objects` is 0 while only its length is known.

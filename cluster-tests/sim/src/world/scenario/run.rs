@@ -41,7 +41,7 @@ pub fn check(story: Story, seeds: u64, may_miss: usize) {
 /// A run before its cluster starts. A test chooses the seed and the crash, and the story chooses the cluster.
 pub struct Setup {
     seed: u64,
-    options: Options,
+    pub(super) options: Options,
     hooks: Hooks,
     /// Kept here, so that its trace outlives a panic of the story.
     cluster: Option<Scenario>,

@@ -15,7 +15,7 @@ use crate::admin::listings::top::{
 use crate::admin::{data_reply, refusal};
 use crate::durus::TurnWait;
 use crate::durus::activity::{ActivityCounters, ClientCounts};
-use crate::durus::waits::{Wait, WaitTally};
+use crate::durus::waits::{Wait, WaitCause, WaitTally};
 use crate::milestones::{self, Milestone};
 use crate::node::handlers::clients::DurusClientHandler;
 use crate::node::state::Context;
@@ -145,7 +145,10 @@ impl DurusClientHandler {
         };
         let Some(mut run) = self.activity_sampling.take_if(is_over) else { return };
         let mut activity = self.sessions.stop_counting_activity();
-        let waiting_clients = longest_waits([&mut run.masters_waits, &mut activity.memory_waits]);
+        let (clients_waiting_for_disk, waiting_clients) =
+            longest_waits([&mut run.masters_waits, &mut activity.memory_waits])
+                .into_iter()
+                .partition(|row| row.waits_for == WaitCause::MasterDisk);
         let mut top = NodeActivityReport {
             node: cx.control.member_name(cx.setup.id),
             seconds: cx.now.since_ms(run.started_at) as f64 / 1000.0,
@@ -175,7 +178,12 @@ impl DurusClientHandler {
         let mut awaited_clients = Vec::from_iter(run.waits_by_client.into_iter().map(awaited));
         awaited_clients.sort_by_key(|client| Reverse(client.total_wait_us));
         awaited_clients.truncate(ROWS_MAX);
-        let top = ActivityWithTurns { activity: top, awaited_clients, waiting_clients };
+        let top = ActivityWithTurns {
+            activity: top,
+            awaited_clients,
+            waiting_clients,
+            clients_waiting_for_disk,
+        };
         for (request, id) in run.waiting_requests {
             cx.answer_request(request, data_reply(id, &top));
         }

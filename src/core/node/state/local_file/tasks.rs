@@ -95,6 +95,8 @@ pub struct PendingDiskTasks {
 }
 
 impl PendingDiskTasks {
+    getters!(copy pending_write_bytes: u64);
+
     pub fn has_purpose(&self, is_wanted: impl Fn(&DiskTaskPurpose) -> bool) -> bool {
         self.unfinished.values().any(|task| is_wanted(&task.purpose))
     }

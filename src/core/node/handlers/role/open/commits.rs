@@ -1,8 +1,8 @@
 //! The way of a commit through the open master: it is held, checked, and then appended or refused.
 //!
-//! A commit may wait for a turn (`held`), for a handover (`handover`), for disk space (`full_disks`), or while a large
-//! one is built (`large_commits`). Whatever it has waited for, it reaches the file only through `check_and_append`, in
-//! the same step as its last check.
+//! A commit may wait for a turn (`held`), for a handover (`handover`), for disk space (`full_disks`), while a large
+//! one is built (`large_commits`), or while too much waits for this node's disk (`memory::is_disk_queue_full`).
+//! Whatever it has waited for, it reaches the file only through `check_and_append`, in the same step as its last check.
 
 use std::sync::Arc;
 
@@ -208,7 +208,9 @@ impl OpenMaster {
 
     /// Whether no commit may be appended now, whatever objects it changes.
     pub(super) fn are_commits_paused(&self, cx: &Context) -> bool {
-        self.handover.target(cx).is_some() || self.is_building_large_commit()
+        self.handover.target(cx).is_some()
+            || self.is_building_large_commit()
+            || memory::is_disk_queue_full(cx)
     }
 
     fn hold_or_return_commit(
@@ -274,6 +276,9 @@ impl OpenMaster {
         let wait_for_pause = |client: &ClientName| match &self.large_commit {
             Some(large) => {
                 Some(Wait::for_client(client, WaitCause::LargeCommit, large.client_name()))
+            }
+            None if memory::is_disk_queue_full(cx) => {
+                Some(Wait::for_cluster(client, WaitCause::MasterDisk))
             }
             None => {
                 self.handover.target(cx).map(|_| Wait::for_cluster(client, WaitCause::Handover))

@@ -1,5 +1,5 @@
 //! Turns, and the commits that the master must delay before it checks them: until another session's turn ends
-//! (`durus::TurnQueue`), or during a *pause* of all commits (`handover`, `large_commits`). Each delay is bounded.
+//! (`durus::TurnQueue`), or during a *pause* of all commits (`OpenMaster::are_commits_paused`).
 //!
 //! A delayed commit keeps its bytes in memory. Under a memory limit, the client of a turn may need that room for its
 //! own commit, also by way of other clients. So while such a client waits for room, a commit turn ends, and the long

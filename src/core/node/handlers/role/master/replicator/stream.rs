@@ -7,7 +7,7 @@ use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::replication as pb;
 
 use super::Replicator;
-use crate::node::state::{Context, local_file};
+use crate::node::state::{Context, local_file, memory};
 use crate::replication::follower::{AppendPayload, FollowerProgress, NextAppend};
 use crate::replication::wire;
 use crate::shelf::{self, ShelfError};
@@ -60,6 +60,7 @@ impl Replicator {
         let awaited = awaited.unwrap_or_default().max(self.start_seq);
         let end_of = |seq| shelf.end_of(seq);
         let follower = self.followers.get_mut(&id)?;
+        follower.set_window_limit(memory::window_bytes_max(id, cx));
         follower.plan_next_append(cx.file.tip(), cx.file.committed(), awaited, end_of, cx.now)
     }
 

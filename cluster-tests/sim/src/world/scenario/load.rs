@@ -1,0 +1,43 @@
+//! Clients that never pause, and disks that are too slow for them. Sizes and rates are those of production.
+
+use super::{Scenario, Setup};
+use crate::client::COUNTERS;
+use crate::physics::{SCALE, ThroughputLimits, mb, us};
+
+/// The answers that a client waits for in one transaction. It rests after each.
+const ANSWERS_PER_COMMIT: u64 = 3;
+
+impl Setup {
+    /// Disks, links and processors take time for their bytes.
+    pub fn with_speeds(&mut self) -> &mut Setup {
+        self.options.physics =
+            Some(ThroughputLimits { large_permille: 0, ..ThroughputLimits::FAST });
+        self.for_slow_links()
+    }
+}
+
+impl Scenario {
+    pub fn limit_disk(&mut self, node: usize, mb_per_s: u64) {
+        self.world.busy.slow_disk = Some((node, mb(mb_per_s)));
+    }
+
+    /// Starts a client for each counter. Together they store at most `mb_per_s`.
+    pub fn start_import(&mut self, through: usize, commit_bytes: u64, mb_per_s: u64) {
+        let bytes = commit_bytes / SCALE;
+        let period_us = us(COUNTERS as u64 * bytes, mb(mb_per_s));
+        let start = |counter| {
+            let index = self.world.add_probe(through);
+            let client = &mut self.world.clients[index];
+            client.only_counter = Some(counter);
+            client.padding_bytes = bytes as usize;
+            client.rest_us = period_us / ANSWERS_PER_COMMIT;
+        };
+        (0..COUNTERS).for_each(start);
+    }
+
+    /// The clients leave, and the disks are fast again.
+    pub fn end_import(&mut self) {
+        self.world.busy.slow_disk = None;
+        self.dismiss_clients();
+    }
+}
