@@ -79,6 +79,7 @@ macro_rules! enums {
 messages!(
     admin::AdminRequest,
     control::Beat,
+    control::CatchUpReport,
     control::CertificateReport,
     control::Command,
     control::EnrolmentReport,

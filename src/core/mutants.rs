@@ -381,6 +381,9 @@ mutants! {
     // A cluster that waits for an administrator.
     StuckElectionAsksOften: "an election that is stuck asks its voters less often", "packmaster 0.7.0";
     HopelessRepairRepeated: "files that cannot repair each other are compared less and less often", "packmaster 0.7.0";
+    // Nodes that lag.
+    StartedIsCurrent: "a node that begins to follow is current only when it has shown that", "packmaster 0.8.0";
+    BriefLagUnready: "a slave stays ready for some seconds after it has ceased to be current", "design";
     // Wrong bases.
     BaseUnchecked: "a base is checked against the records that it was built from", "packmaster 0.7.0";
     WrongBuilderStays: "a master that finds its own base wrong hands over, and the pack goes on", "design";

@@ -25,7 +25,7 @@
 //! | `Beat.position` of an open master, as what it had | its chain is in this node's own file |
 //! | `PeerView.acked_seq`, `.promised`, `.disk_uuid` about this node | see "claims"; the sender must have that seq itself |
 //! | `Beat.raft_applied`, `.raft_voters` | until the next heartbeat of the same node |
-//! | `Beat.outrun`, `.pace_bytes` | until the next heartbeat of the same node; they only decide how long the leader waits for it |
+//! | `Beat.outrun`, `.catch_up` | until the next heartbeat of the same node; they only decide whether anybody waits for it |
 //! | `NodeReport.state_for_new_disk` | like the data of a Raft snapshot; it is only shown |
 //! | `Append.commit` | its chain is in the file; or, up to what the append verifies, at most [`SEQ_AHEAD_MAX`] ahead |
 //! | `Append.acknowledged_seq` | at most [`SEQ_AHEAD_MAX`] after what this node and the master's heartbeat have |

@@ -3,6 +3,7 @@
 //!
 //! The controller acts on them, a dry run answers by them, and the status explains them. No other code decides these.
 
+pub mod catch_up;
 pub mod commit_space;
 pub mod disk_space;
 pub mod eligible;

@@ -70,6 +70,12 @@ impl ControllerFixture {
         self.beats.get_mut(&NodeId(id)).unwrap()
     }
 
+    /// Lets the node report that it is current, and needs this long for the rest.
+    pub(crate) fn set_needs_ms(&mut self, id: u64, needs_ms: u64) {
+        self.heartbeat_mut(id).catch_up =
+            Some(pb::CatchUpReport { needs_ms, ..Default::default() });
+    }
+
     pub(crate) fn elect_node_1_in_epoch(&mut self, epoch: u64) {
         let reason = if epoch == 1 { Reason::Bootstrap } else { Reason::MasterDead };
         let fence = pb::FenceCommand { epoch, reason: reason.into(), ..Default::default() };

@@ -12,7 +12,6 @@ use serde::{Deserialize, Serialize};
 
 use super::controller::{Controller, ControllerAction, ControllerView, member_name};
 use super::hold_down::ElectionRateLimiter;
-use super::progress::lacks_little;
 use crate::control::{AUTOMATIC, NO_SUCCESSOR, Refusal};
 use crate::delays::{DRAIN_AGAIN_MS, IDLE_MS, PROPOSE_AGAIN_MS, RetryTimer, SCHEDULE_MISSED_MS};
 use crate::types::{NodeId, Now};
@@ -73,7 +72,8 @@ impl MaintenanceTimers {
     /// The fence with which a drained master hands over, if another node can take over now.
     fn drained(&mut self, view: &ControllerView<'_>, master: NodeId) -> Option<FenceCommand> {
         let by = view.state.maintenance().drained.get(&master.0)?;
-        let fits = |id| view.is_free_of_maintenance(id) && lacks_little(view, id, master);
+        let fits =
+            |id| view.is_free_of_maintenance(id) && view.catch_up(id).is_ready_for_election();
         let target = view.best_in_sync(master, fits)?;
         // A new drain need not wait because of an earlier one.
         let drain = view.state.pause_changed();
@@ -93,7 +93,9 @@ impl MaintenanceTimers {
             0 => self.track_master_idleness(view, master),
             at => view.now.wall_us >= at && !is_schedule_missed(promote, view.now),
         };
-        let fits = |id: NodeId| is_due && id.0 == promote.target && lacks_little(view, id, master);
+        let fits = |id: NodeId| {
+            is_due && id.0 == promote.target && view.catch_up(id).is_ready_for_election()
+        };
         let target = view.best_in_sync(master, fits)?;
         let why = match promote.reason.as_str() {
             "" => format!("{} was asked for", member_name(view, target)),

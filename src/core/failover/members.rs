@@ -8,7 +8,6 @@ use packmaster_proto::control::command::Kind;
 use packmaster_proto::control::{FenceCommand, MemberRole, MemberStep, Reason};
 
 use super::controller::{Controller, ControllerAction, ControllerView, member_name};
-use super::progress::lacks_little;
 use super::stalls;
 use crate::control::{AUTOMATIC, Member, Role};
 use crate::delays::VOTER_AGAIN_MS;
@@ -94,7 +93,7 @@ impl Controller {
         // A member that has not caught up would delay decisions and commits.
         let Some(beat) = view.live_heartbeat(id) else { return };
         let is_absent = view.heartbeat(master).is_some_and(|beat| beat.absent.contains(&id.0));
-        let has_data = beat.in_step && !is_absent && lacks_little(view, id, master);
+        let has_data = !is_absent && view.catch_up(id).is_ready_for_election();
         let has_data = has_data && !needs_masters_damaged_data(view, id, master);
         let has_log = beat.takes_part && beat.raft_applied >= state.members_changed();
         if !has_log || !(has_data || is_witness) {

@@ -13,12 +13,6 @@ use crate::policy::gain::{GainMeter, Tolerance};
 use crate::replication::wire;
 use crate::types::{Epoch, NodeId, Now, bytes_text};
 
-/// A promote fences when its target is missing at most this many bytes of the master's file on its disk, or at
-/// most its `Beat::pace_bytes`.
-pub const PROMOTE_LAG_BYTES_MAX: u64 = 1 << 20;
-/// A promote fences only when its target is also missing at most this many transactions.
-pub const PROMOTE_LAG_TRANSACTIONS_MAX: u64 = 5000;
-
 /// The number of bytes that a transfer has reached, and when it last made progress.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct LastProgress {
@@ -151,12 +145,9 @@ pub(super) enum PromoteStep {
 /// How much of the master's file the target is missing.
 struct PromoteTargetLag {
     missing_bytes: u64,
-    missing_transactions: u64,
     /// The end of all data that the target has, including incomplete transactions.
     received_end_offset: u64,
     master_end_offset: u64,
-    /// What the target stores in a moment, if it keeps up with the master; otherwise 0.
-    pace_bytes: u64,
 }
 
 impl PendingPromotion {
@@ -199,7 +190,7 @@ impl PendingPromotion {
         let distance = PromoteTargetLag::measure(view, self.request.target, master);
         if let Some(distance) = &distance {
             self.target_lag_bytes = distance.missing_bytes;
-            if distance.is_small() {
+            if view.catch_up(self.request.target).is_ready_for_election() {
                 return PromoteStep::Fence;
             }
             let (goal_bytes, done_bytes) =
@@ -240,12 +231,6 @@ impl PendingPromotion {
 }
 
 impl PromoteTargetLag {
-    /// Beside writers that never pause, even a fast target always lacks the commits that are on their way.
-    fn is_small(&self) -> bool {
-        self.missing_bytes <= PROMOTE_LAG_BYTES_MAX.max(self.pace_bytes)
-            && self.missing_transactions <= PROMOTE_LAG_TRANSACTIONS_MAX
-    }
-
     /// The target's distance from the master; None if unknown, or if the target has another generation.
     fn measure(
         view: &ControllerView<'_>,
@@ -264,17 +249,10 @@ impl PromoteTargetLag {
         let master_end_offset = ours.file_bytes.max(to.tip.offset);
         Some(PromoteTargetLag {
             missing_bytes: master_end_offset.saturating_sub(there),
-            missing_transactions: ours.written_seq.saturating_sub(from.tip.seq.0),
             received_end_offset: there.saturating_add(theirs.incoming_bytes),
             master_end_offset,
-            pace_bytes: theirs.pace_bytes,
         })
     }
-}
-
-/// Whether clients would hardly notice it if an election waited for this slave, which must be in sync.
-pub(super) fn lacks_little(view: &ControllerView<'_>, slave: NodeId, master: NodeId) -> bool {
-    PromoteTargetLag::measure(view, slave, master).is_none_or(|distance| distance.is_small())
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use super::health::{PeerHealthTable, PeerLiveness};
 use super::speed::{ClusterSpeed, Steps};
 use super::timing::Timing;
 use crate::control::State;
+use crate::policy::catch_up::CatchUp;
 use crate::policy::commit_space;
 use crate::policy::eligible::{CandidateRank, is_allowed_as_master, is_fit_to_take_over};
 use crate::policy::links::MemberConnectivity;
@@ -44,6 +45,11 @@ impl ControllerView<'_> {
     /// The newest heartbeat of a node that answers at present.
     pub fn live_heartbeat(&self, id: NodeId) -> Option<&Beat> {
         if self.is_alive(id) { self.heartbeat(id) } else { None }
+    }
+
+    /// How near the node is to what is committed. A node that does not answer does not follow.
+    pub(crate) fn catch_up(&self, id: NodeId) -> CatchUp {
+        self.live_heartbeat(id).map_or(CatchUp::NotFollowing, CatchUp::of)
     }
 
     /// A time limit for one phase of an election or a pack: `fixed_ms`, and the time of its syncs and round trips.

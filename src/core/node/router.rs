@@ -374,8 +374,8 @@ impl Core {
         self.role.resume_appends_if_space(&mut self.cx);
         self.file_checker.poll_file_check(&mut self.cx);
         if self.heartbeat_sender.prepare_if_due(&mut self.cx) {
-            let beat = basic_heartbeat(self);
-            self.heartbeat_sender.measure_chases(&beat, &self.cx);
+            let mut beat = basic_heartbeat(self);
+            self.heartbeat_sender.measure_chases(&mut beat, &self.cx);
             peers::observe_own_heartbeat(&beat, &mut self.cx);
             if self.heartbeat_sender.is_due(&self.cx) {
                 self.send_heartbeats(beat);

@@ -221,6 +221,7 @@ fn a_target_in_step_is_promoted_at_once() {
 fn a_target_that_lacks_much_catches_up_first() {
     let mut fixture = open();
     fixture.heartbeat_mut(2).position = position(8, 10 << 20);
+    fixture.set_needs_ms(2, 3000);
     ask(&mut fixture, 2);
     let lacks_bytes = 40 << 20;
     assert_eq!(
@@ -237,6 +238,7 @@ fn a_target_that_lacks_much_catches_up_first() {
     assert_eq!((told.target, told.lacks_bytes, &told.called_off[..]), (2, 40 << 20, ""));
     (fixture.heartbeat_mut(2).position, fixture.heartbeat_mut(2).incoming_bytes) =
         (position(9, 50 << 20), 0);
+    fixture.set_needs_ms(2, 0);
     assert_eq!(fence(fixture.decide()).unwrap().0, i32::from(Reason::Promote));
 }
 
@@ -244,6 +246,7 @@ fn a_target_that_lacks_much_catches_up_first() {
 fn a_promote_without_progress_is_cancelled_and_the_master_continues() {
     let mut fixture = open();
     fixture.heartbeat_mut(2).position = position(8, 10 << 20);
+    fixture.set_needs_ms(2, 3000);
     ask(&mut fixture, 2);
     fixture.decide();
     fixture.advance_us(5_000_000);
@@ -257,6 +260,7 @@ fn a_promote_without_progress_is_cancelled_and_the_master_continues() {
     assert_eq!(&fixture.controller.promote_progress().unwrap().called_off, why);
     // It stays cancelled, even when the target has everything at last.
     fixture.heartbeat_mut(2).position = position(9, 50 << 20);
+    fixture.set_needs_ms(2, 0);
     fixture.advance_us(5_000_000);
     assert_eq!(fixture.decide(), []);
 }
@@ -265,6 +269,7 @@ fn a_promote_without_progress_is_cancelled_and_the_master_continues() {
 fn a_promote_whose_target_is_slower_than_the_clients_is_cancelled_with_both_rates() {
     let mut fixture = open();
     fixture.heartbeat_mut(2).position = position(8, 10 << 20);
+    fixture.set_needs_ms(2, 3000);
     ask(&mut fixture, 2);
     fixture.decide();
     let mut decide_after = |s: u64| {
@@ -287,10 +292,10 @@ fn a_promote_whose_target_is_slower_than_the_clients_is_cancelled_with_both_rate
 fn a_target_that_keeps_pace_may_lack_the_commits_on_their_way() {
     let mut fixture = open();
     fixture.heartbeat_mut(2).position = position(7, 42 << 20);
-    fixture.heartbeat_mut(2).pace_bytes = 4 << 20;
+    fixture.set_needs_ms(2, 1000);
     ask(&mut fixture, 2);
     assert!(matches!(fixture.decide()[..], [ControllerAction::PromoteWaits { .. }]));
-    fixture.heartbeat_mut(2).pace_bytes = 20 << 20;
+    fixture.set_needs_ms(2, 200);
     assert_eq!(fence(fixture.decide()).unwrap().0, i32::from(Reason::Promote));
 }
 
@@ -298,6 +303,7 @@ fn a_target_that_keeps_pace_may_lack_the_commits_on_their_way() {
 fn a_promote_ends_with_its_epoch() {
     let mut fixture = open();
     fixture.heartbeat_mut(2).position = position(8, 10 << 20);
+    fixture.set_needs_ms(2, 3000);
     ask(&mut fixture, 2);
     fixture.decide();
     fixture.elect_node_1_in_epoch(2);
@@ -305,6 +311,7 @@ fn a_promote_ends_with_its_epoch() {
         fixture.heartbeat_mut(id).promised = 2;
     }
     fixture.heartbeat_mut(2).position = position(9, 50 << 20);
+    fixture.set_needs_ms(2, 0);
     let decided = fixture.decide();
     let why = "there was another election (epoch 2)".to_string();
     let (target, asked_by) = (NodeId(2), "ann".to_string());

@@ -149,6 +149,7 @@ pub fn on_heartbeat(from: NodeId, mut beat: Beat, cx: &mut Context) -> HandlerRe
             cx.clock.on_peer_clock(from, report.wall_us);
         }
     }
+    peers::measure_older_peer(from, &mut beat, cx);
     let known = cx.peers.health().heartbeat(from).filter(|known| known.boot == beat.boot);
     let is_new_process = known.is_none();
     if let Some(known) = known {
@@ -191,9 +192,10 @@ impl HeartbeatSender {
         true
     }
 
-    /// Measures from this node's heartbeat whether it keeps up with the clients. The next heartbeat has the result.
-    pub fn measure_chases(&mut self, own: &Beat, cx: &Context) {
+    /// Measures from this node's heartbeat whether it keeps up with the clients, and adds the result to it.
+    pub fn measure_chases(&mut self, own: &mut Beat, cx: &Context) {
         self.chases.observe(own, cx);
+        self.chases.fill_heartbeat(own);
     }
 
     pub fn fill_heartbeat(&self, beat: &mut Beat) {

@@ -78,6 +78,7 @@ fn without_gauges(mut beat: Beat, timing: &Timing) -> Beat {
     }
     beat.report = None;
     beat.free_bytes = 0;
+    beat.catch_up = None;
     if let Some(space) = &mut beat.space {
         space.commit_bytes = 0;
     }

@@ -1,0 +1,40 @@
+//! Gives the meters of `policy::catch_up` their goal, and measures the peers that do not measure themselves.
+
+use packmaster_proto::control::Beat;
+
+use super::live_heartbeat;
+use crate::node::state::Context;
+use crate::policy::catch_up::{CatchUpMeter, Goal};
+use crate::types::NodeId;
+
+/// What all nodes have to reach, by the file that has most of what is committed. None unless a master is heard.
+pub fn catch_up_goal(cx: &Context) -> Option<Goal> {
+    let master = cx.control.mastership()?.master;
+    if master != cx.setup.id {
+        live_heartbeat(master, cx)?;
+    }
+    let own = Goal {
+        seq: cx.file.committed().0,
+        generation: cx.file.durable_position().generation.0,
+        file_bytes: cx.file.tip().offset,
+    };
+    // A node of another epoch may have a history that has ended.
+    let beats = cx.control.data_members().filter_map(|member| live_heartbeat(member.id, cx));
+    let epoch = cx.control.epoch().0;
+    beats.filter(|beat| beat.promised == epoch && beat.takes_part).map(Goal::of).chain([own]).max()
+}
+
+/// Adds the measure to a heartbeat of a release before 0.9.0.
+pub fn measure_older_peer(from: NodeId, beat: &mut Beat, cx: &mut Context) {
+    if beat.catch_up.is_some() {
+        cx.peers.meters_of_older_peers.remove(&from);
+        return;
+    }
+    let goal = catch_up_goal(cx).map(|goal| goal.max(Goal::of(beat)));
+    let (boot, meter) = cx.peers.meters_of_older_peers.entry(from).or_default();
+    if *boot != beat.boot {
+        (*boot, *meter) = (beat.boot, CatchUpMeter::default());
+    }
+    meter.observe(beat, goal, cx.now);
+    beat.catch_up = Some(meter.report());
+}

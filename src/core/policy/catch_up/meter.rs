@@ -1,0 +1,260 @@
+//! Measures from a node's heartbeats how long it needs to catch up.
+//!
+//! The rate of a node that keeps up is only that of the clients, and says nothing about its disk or link. So a rate
+//! counts only while the node is *late*: it has lacked a committed transaction for half a second.
+
+use std::collections::VecDeque;
+
+use packmaster_proto::control::{Beat, CatchUpReport};
+use serde::{Deserialize, Serialize};
+
+use super::{CURRENT_AGAIN_MS_MAX, CURRENT_MS_MAX, READY_GRACE_MS};
+use crate::types::Now;
+
+const LATE_FROM_MS: u64 = 500;
+/// A current node stays so until it has lacked a transaction for this long, whatever its rate seems to be.
+const BEHIND_FROM_MS: u64 = 2000;
+/// A node that has not seen the master's file for this long must show again that it is current.
+const UNSEEN_MS_MAX: u64 = 2000;
+/// A rate is measured over at least this time, and over little more than `RATE_WINDOW_MS`.
+const RATE_SPAN_MS_MIN: u64 = 1000;
+const RATE_WINDOW_MS: u64 = 5000;
+/// So many observations in a row change the slow part.
+const SLOW_PART_VOTES: i8 = 20;
+/// A node *keeps pace* if, in so many periods in a row, it has stored all that the master had when the period began.
+const PACE_PERIODS: usize = 4;
+const PACE_PERIOD_MS: u64 = 500;
+/// A gap up to this size takes the time of a sync rather than of its bytes. So it counts as the work of one period.
+const PACE_BYTES_MIN: u64 = 1 << 20;
+
+/// What a node has to reach.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Goal {
+    /// The newest transaction that clients may have been told of.
+    pub seq: u64,
+    pub generation: u64,
+    /// The length of a file of that generation which has the transaction.
+    pub file_bytes: u64,
+}
+
+impl Goal {
+    /// The goal that the sender of this heartbeat sets.
+    pub fn of(beat: &Beat) -> Goal {
+        Goal {
+            seq: beat.committed_seq.max(beat.acknowledged_seq),
+            generation: beat.position.as_ref().map_or(0, |position| position.generation),
+            file_bytes: beat.file_bytes,
+        }
+    }
+}
+
+/// Measures one process of one node.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct CatchUpMeter {
+    /// The generation whose bytes are counted, and the time of the last observation that had a goal in it.
+    last_seen: Option<(u64, Now)>,
+    standing: Standing,
+    /// Committed transactions that the node lacks, oldest first, and since when. None: from before it saw the master.
+    missing: VecDeque<(u64, Option<Now>)>,
+    /// While it lacks any: the moments at which it has advanced, oldest first.
+    steps: VecDeque<Step>,
+    /// Positive if data has mostly waited for the disk of late.
+    disk_votes: i8,
+    pace: Pace,
+    report: Option<CatchUpReport>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+enum Standing {
+    /// It has not been current since it began to see the master's file.
+    #[default]
+    Unproved,
+    Current,
+    BehindSince(Now),
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct Step {
+    at: Now,
+    done_bytes: u64,
+    goal_bytes: u64,
+}
+
+impl CatchUpMeter {
+    /// The result of the last observation.
+    pub fn report(&self) -> CatchUpReport {
+        let unproved = CatchUpReport { is_behind: true, is_lasting: true, ..Default::default() };
+        self.report.unwrap_or(unproved)
+    }
+
+    /// `Beat::pace_bytes`, which a Raft leader of 0.8.0 reads.
+    pub fn pace_bytes(&self) -> u64 {
+        self.pace.bytes().filter(|bytes| *bytes > PACE_BYTES_MIN).unwrap_or(0)
+    }
+
+    /// Takes the node's newest heartbeat. `goal` is None while no master is heard. An election or the switch to a new
+    /// generation does not interrupt the measurement.
+    pub fn observe(&mut self, beat: &Beat, goal: Option<Goal>, now: Now) {
+        if self.last_seen.is_some_and(|(_, at)| now.since_ms(at) > UNSEEN_MS_MAX) {
+            *self = CatchUpMeter::default();
+        }
+        let Some(position) = &beat.position else { return };
+        let Some(durable) = &position.tip else { return };
+        let Some(goal) = goal.filter(|goal| goal.generation == position.generation) else { return };
+        let seen_before = self.last_seen.replace((goal.generation, now));
+        if seen_before.is_some_and(|(generation, _)| generation != goal.generation) {
+            (self.steps, self.pace) = Default::default();
+        }
+        let is_known = seen_before.is_some() || mutant!(StartedIsCurrent);
+        self.note_missing(durable.seq, goal.seq, is_known.then_some(now), now);
+        self.pace.observe(goal.file_bytes, durable.offset, now);
+
+        let waits_for_disk = beat.written_seq > durable.seq;
+        let vote = if waits_for_disk { 1 } else { -1 };
+        self.disk_votes = (self.disk_votes + vote).clamp(-SLOW_PART_VOTES, SLOW_PART_VOTES);
+        // The pieces of a long transaction are progress only while the link sets the rate.
+        let arrived_bytes = if waits_for_disk { 0 } else { beat.incoming_bytes };
+        let done_bytes = durable.offset + arrived_bytes;
+        self.note_step(Step { at: now, done_bytes, goal_bytes: goal.file_bytes });
+
+        let backlog = self.measure_backlog(goal, now);
+        self.standing = self.next_standing(backlog.as_ref(), now);
+        let gap_bytes = goal.file_bytes.saturating_sub(durable.offset);
+        self.report = Some(match (self.standing, backlog) {
+            (Standing::BehindSince(since), Some(backlog)) => {
+                let is_lasting = now.since_ms(since) >= READY_GRACE_MS || mutant!(BriefLagUnready);
+                CatchUpReport { is_lasting, ..backlog }
+            }
+            (Standing::Unproved, Some(backlog)) => CatchUpReport { is_lasting: true, ..backlog },
+            _ => CatchUpReport { needs_ms: self.pace.needs_ms(gap_bytes), ..Default::default() },
+        });
+    }
+
+    fn note_missing(&mut self, durable_seq: u64, goal_seq: u64, since: Option<Now>, now: Now) {
+        self.missing.retain(|(seq, _)| (durable_seq + 1..=goal_seq).contains(seq));
+        if goal_seq > self.missing.back().map_or(durable_seq, |(seq, _)| *seq) {
+            self.missing.push_back((goal_seq, since));
+        }
+        // A later transaction that is old enough says all that an earlier one does.
+        while self.missing.get(1).is_some_and(|(_, since)| age_ms(*since, now) >= BEHIND_FROM_MS) {
+            self.missing.pop_front();
+        }
+    }
+
+    /// For how long the node has lacked a committed transaction, or a lower bound of at least `BEHIND_FROM_MS`.
+    fn delay_ms(&self, now: Now) -> u64 {
+        self.missing.front().map_or(0, |(_, since)| age_ms(*since, now))
+    }
+
+    fn note_step(&mut self, step: Step) {
+        if self.missing.is_empty() {
+            return self.steps.clear();
+        }
+        if self.steps.back().is_some_and(|last| step.done_bytes <= last.done_bytes) {
+            return;
+        }
+        if self.delay_ms(step.at) < LATE_FROM_MS {
+            self.steps.clear();
+        }
+        self.steps.push_back(step);
+        while self.steps.get(1).is_some_and(|next| step.at.since_ms(next.at) >= RATE_WINDOW_MS) {
+            self.steps.pop_front();
+        }
+    }
+
+    /// None unless the node is late. `needs_ms` is 0 while nothing says how long it needs.
+    fn measure_backlog(&self, goal: Goal, now: Now) -> Option<CatchUpReport> {
+        let (first, last) = self.steps.front().zip(self.steps.back())?;
+        if self.delay_ms(now) < LATE_FROM_MS {
+            return None;
+        }
+        let gap_bytes = goal.file_bytes.saturating_sub(last.done_bytes);
+        let mut report = CatchUpReport {
+            is_behind: true,
+            gap_bytes,
+            waits_for_disk: self.disk_votes > 0,
+            ..Default::default()
+        };
+        // A disk stores in batches, so the rate is that between two steps. A write that has taken some time, and is
+        // not done, may well take as long again.
+        let (span_ms, stuck_ms) = (last.at.since_ms(first.at), now.since_ms(last.at));
+        if span_ms >= RATE_SPAN_MS_MIN {
+            let stored_bytes = last.done_bytes - first.done_bytes;
+            report.own_bytes_per_s = scaled(stored_bytes, 1000, span_ms);
+            let grown_bytes = last.goal_bytes.saturating_sub(first.goal_bytes);
+            report.clients_bytes_per_s = scaled(grown_bytes, 1000, span_ms);
+            report.needs_ms = scaled(gap_bytes, span_ms, stored_bytes).max(stuck_ms).max(1);
+        } else if stuck_ms > CURRENT_MS_MAX {
+            let grown_bytes = goal.file_bytes.saturating_sub(last.goal_bytes);
+            report.clients_bytes_per_s = scaled(grown_bytes, 1000, stuck_ms);
+            report.needs_ms = stuck_ms;
+        }
+        Some(report)
+    }
+
+    fn next_standing(&self, backlog: Option<&CatchUpReport>, now: Now) -> Standing {
+        let Some(&CatchUpReport { needs_ms, .. }) = backlog else { return Standing::Current };
+        match self.standing {
+            Standing::Current
+                if needs_ms > CURRENT_MS_MAX && self.delay_ms(now) >= BEHIND_FROM_MS =>
+            {
+                Standing::BehindSince(now)
+            }
+            _ if (1..=CURRENT_AGAIN_MS_MAX).contains(&needs_ms) => Standing::Current,
+            standing => standing,
+        }
+    }
+}
+
+fn age_ms(since: Option<Now>, now: Now) -> u64 {
+    since.map_or(u64::MAX, |since| now.since_ms(since))
+}
+
+/// `amount * factor / divisor`, within what a heartbeat may say of a time or a rate.
+fn scaled(amount: u64, factor: u64, divisor: u64) -> u64 {
+    const RESULT_MAX: u64 = 1 << 40;
+    let result = u128::from(amount) * u128::from(factor) / u128::from(divisor);
+    u64::try_from(result).unwrap_or(u64::MAX).min(RESULT_MAX)
+}
+
+/// Measures how much a node that keeps pace stores in a period. While writers never pause, such a node always lacks the
+/// commits that are on their way, and an election need not wait for that gap to close.
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Pace {
+    /// The start of the present period.
+    period: Option<Step>,
+    /// What was stored in each of the last periods in which the node has kept pace, oldest first.
+    stored_bytes: VecDeque<u64>,
+}
+
+impl Pace {
+    fn observe(&mut self, goal_bytes: u64, done_bytes: u64, now: Now) {
+        let next = Step { at: now, done_bytes, goal_bytes };
+        let period = *self.period.get_or_insert(next);
+        let took_ms = now.since_ms(period.at);
+        if took_ms < PACE_PERIOD_MS {
+            return;
+        }
+        self.period = Some(next);
+        if done_bytes < period.goal_bytes {
+            return self.stored_bytes.clear();
+        }
+        if self.stored_bytes.len() == PACE_PERIODS {
+            self.stored_bytes.pop_front();
+        }
+        let stored_bytes = done_bytes.saturating_sub(period.done_bytes);
+        self.stored_bytes.push_back(scaled(stored_bytes, PACE_PERIOD_MS, took_ms));
+    }
+
+    /// The least of the periods, so that one large commit does not count. None unless the node keeps pace.
+    fn bytes(&self) -> Option<u64> {
+        self.stored_bytes.iter().copied().min().filter(|_| self.stored_bytes.len() == PACE_PERIODS)
+    }
+
+    fn needs_ms(&self, gap_bytes: u64) -> u64 {
+        scaled(gap_bytes, PACE_PERIOD_MS, self.bytes().unwrap_or(0).max(PACE_BYTES_MIN))
+    }
+}
+
+#[cfg(test)]
+mod tests;
