@@ -383,6 +383,10 @@ mutants! {
     HopelessRepairRepeated: "files that cannot repair each other are compared less and less often", "packmaster 0.7.0";
     // Nodes that lag.
     StartedIsCurrent: "a node that begins to follow is current only when it has shown that", "packmaster 0.8.0";
+    LagKeepsClaim: "only current voters count for the failures that the cluster survives", "packmaster 0.8.0";
+    LaggingStaysReady: "a slave that has not been current for some seconds is not ready", "packmaster 0.8.0";
+    LaggingMasterUnready: "a serving master is ready, however far its own disk lags", "design";
+    WaitForCatchUpUntold: "the status says when commits wait for a node that catches up", "packmaster 0.8.0";
     BriefLagUnready: "a slave stays ready for some seconds after it has ceased to be current", "design";
     // Wrong bases.
     BaseUnchecked: "a base is checked against the records that it was built from", "packmaster 0.7.0";

@@ -7,6 +7,7 @@ use packmaster_proto::control::{Member, Process};
 use super::model::{NodePackProgress, Status, Verdict};
 use super::view::ClusterView;
 use crate::control::DecisionKind;
+use crate::types::NodeId;
 
 mod authority;
 mod commands;
@@ -223,10 +224,11 @@ fn was_removed(view: &ClusterView, name: &str) -> bool {
     })
 }
 
-/// Advises a promote if a node with a higher priority is in sync and could become master.
+/// Advises a promote if a node with a higher priority is current and could become master.
 fn advise_higher_priority_master(view: &ClusterView, status: &Status) -> Option<Advice> {
     let master = status.master_node()?;
-    let ready = status.nodes.iter().filter(|node| node.eligible && node.in_step);
+    let is_current = |id: u64| view.catch_up(NodeId(id)).is_current();
+    let ready = status.nodes.iter().filter(|node| node.eligible && is_current(node.id));
     let best = ready.max_by_key(|node| node.priority)?;
     let is_better = best.priority > master.priority && view.state.pack.is_none();
     is_better.then(|| Advice::PromoteBetter { name: best.name.clone(), priority: best.priority })

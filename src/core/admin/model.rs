@@ -128,6 +128,8 @@ pub struct StatusReport {
     pub claims: Claims,
     /// The reasons for `claims`.
     pub grounds: Grounds,
+    /// How long each member that keeps data needs to catch up. Empty if a release before 0.9.0 has answered.
+    pub catch_up: Vec<super::status::catch_up::CatchUpStatus>,
 }
 
 impl StatusReport {
@@ -148,6 +150,7 @@ impl StatusReport {
                 database_empty,
                 claims,
                 grounds,
+                catch_up: Vec::deserialize(&json["catch_up"]).unwrap_or_default(),
             },
             _ => sentences::report_of_older_node(&status),
         }

@@ -14,6 +14,7 @@ mod clocks;
 mod copies;
 mod data;
 mod full;
+mod lag;
 mod load;
 mod members;
 mod nodes;
@@ -27,6 +28,7 @@ use serde::{Deserialize, Serialize};
 
 use self::Severity::{Critical, Info, Warning};
 use self::full::{DISK_FULL_CODE, LARGE_COMMIT_REFUSED_CODE};
+use self::lag::NODE_UNREADY_CODE;
 use super::advice::{Advice, advise_asking_another_node, removals_of_absent_members};
 use super::model::{Claims, Grounds, NEW_DISK_STATE, Status, Verdict};
 use super::view::ClusterView;
@@ -35,6 +37,7 @@ use crate::next_step::{NextStep, ctl, printable, quoted};
 /// All kinds of problems. Within a severity, the status lists them in this order. A code never changes.
 pub const PROBLEM_KINDS: &[ProblemKind] = &[
     problem_kind("commits_refused", Critical, full::find_all_commits_refused),
+    problem_kind("commits_wait_for_catch_up", Critical, lag::find_awaited_voter),
     problem_kind("unavailable", Critical, nodes::find_cluster_unavailable),
     problem_kind("data_file_removed", Critical, data::find_removed_data_files),
     problem_kind("transactions_lost", Critical, data::find_lost_transactions),
@@ -89,6 +92,7 @@ pub const PROBLEM_KINDS: &[ProblemKind] = &[
     problem_kind("pack_interrupted", Warning, load::find_interrupted_pack),
     problem_kind("pack_slow", Warning, load::find_slow_pack),
     problem_kind(DISK_SLOW_CODE, Warning, load::find_slow_disks),
+    problem_kind(NODE_UNREADY_CODE, Info, lag::find_unready_slaves),
     problem_kind("commit_too_large", Info, load::find_oversized_commit),
     problem_kind("commit_limit_high", Info, load::find_high_commit_limits),
     problem_kind("removal_waiting", Info, members::find_waiting_removals),
@@ -247,7 +251,7 @@ impl Finding {
         Finding { is_advice_first: true, ..self }
     }
 
-    /// Adds only the advice to `next`, although no operator is needed.
+    /// Adds only the advice to `next`, even if no operator is needed.
     fn suggest(self) -> Finding {
         Finding { is_suggested: true, ..self.omit_from_summary() }
     }
@@ -308,7 +312,9 @@ pub(super) fn add_problems_to_status(
                 steps.push(advice.clone());
             }
         }
-        steps.extend(is_suggested.then(|| advice.clone()));
+        if is_suggested && !steps.contains(&advice) {
+            steps.push(advice.clone());
+        }
         if is_advice_first {
             steps.retain(|step| *step != advice);
             steps.insert(0, advice.clone());
@@ -341,6 +347,14 @@ impl Status {
             ctl(format!("member replace {} --wait", quoted(name)), why)
                 .on(self.host_of_other_member()?),
         )
+    }
+
+    /// Whether this slave is in sync, but has been too far behind to serve clients for some seconds.
+    #[doc(hidden)]
+    pub fn is_unready_for_lag(&self, name: &str) -> bool {
+        let mut of_node =
+            self.problems.iter().filter(|problem| problem.subject.as_deref() == Some(name));
+        of_node.any(|problem| problem.code == NODE_UNREADY_CODE) && !mutant!(LaggingStaysReady)
     }
 
     /// The problems for which an operator is needed, the most severe first.

@@ -2,6 +2,7 @@
 
 pub mod authority;
 pub mod backups;
+pub mod catch_up;
 pub mod certificate;
 pub(super) mod claims;
 pub mod durability;
@@ -22,7 +23,7 @@ use packmaster_proto::control::{
 pub(crate) use self::exclusion::is_shut_out;
 use self::lag::{compute_lag, reported_position, reported_tip};
 use self::safety::check_eligible;
-use self::summary::{CATCHING_UP_LAG_S_MIN, Place, Summary};
+use self::summary::{Place, Summary};
 use super::listings::generations;
 use super::model::words::{NodeRole, anomaly_kind_name};
 use super::model::{
@@ -35,6 +36,7 @@ use super::model::{
 use super::view::ClusterView;
 use super::{advice, non_empty, problems, rfc3339, to_hex};
 use crate::control::Role;
+use crate::policy::catch_up::CatchUp;
 use crate::policy::disk_space;
 use crate::policy::eligible::undrained;
 use crate::storage::task::disputed_base_name;
@@ -105,7 +107,17 @@ pub(crate) fn report_with_configured_members(view: &ClusterView) -> StatusReport
     let proxy_versions = proxies::proxy_versions(view);
     let master_beat = view.serving_master().and_then(|master| view.fresh_beat(master));
     let database_empty = master_beat.is_some_and(|beat| beat.blank);
-    StatusReport { status, explanation, steps, proxy_versions, database_empty, claims, grounds }
+    let catch_up = catch_up::catch_up_status(view);
+    StatusReport {
+        status,
+        explanation,
+        steps,
+        proxy_versions,
+        database_empty,
+        claims,
+        grounds,
+        catch_up,
+    }
 }
 
 fn promote_status(view: &ClusterView) -> Option<PromoteStatus> {
@@ -452,8 +464,12 @@ fn node_state_text(view: &ClusterView, id: NodeId) -> String {
     }
     // A slave's own word for this changes with each commit in flight. Its row must agree with the summary.
     if view.in_step(id) && ["in step", "catching up"].contains(&beat.report().state.as_str()) {
-        let is_late = compute_lag(view, id, beat).seconds >= CATCHING_UP_LAG_S_MIN;
-        return if is_late { "catching up" } else { "in step" }.to_owned();
+        let words = match view.catch_up(id) {
+            CatchUp::CatchingUp(_) => "catching up",
+            CatchUp::FallingBehind(_) => "falling behind",
+            CatchUp::Current { .. } | CatchUp::NotFollowing => "in step",
+        };
+        return words.to_owned();
     }
     if !beat.report().state.is_empty() {
         return beat.report().state.clone();

@@ -10,6 +10,7 @@ use packmaster_proto::control::{
 use super::model::NodeAnomalyStatus;
 use super::model::sentences;
 use crate::control::Role;
+use crate::policy::catch_up::CatchUp;
 use crate::policy::commit_space;
 use crate::policy::eligible::{AgreedFile, EligibilityFacts};
 use crate::policy::links::MemberConnectivity;
@@ -424,6 +425,15 @@ impl ClusterView {
                 && open.is_some()
                 && (open == Some(id) || beat.in_step || self.is_witness(id))
         })
+    }
+
+    /// How near the node is to what is committed. A witness that is in sync has nothing to catch up with.
+    pub(crate) fn catch_up(&self, id: NodeId) -> CatchUp {
+        match self.fresh_beat(id).filter(|_| self.in_step(id)) {
+            None => CatchUp::NotFollowing,
+            Some(_) if self.is_witness(id) => CatchUp::Current { needs_ms: 0 },
+            Some(beat) => CatchUp::measured(beat),
+        }
     }
 
     /// The length from which the master refuses commits for lack of disk space; None if it refuses none.

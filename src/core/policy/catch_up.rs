@@ -66,13 +66,23 @@ pub enum SlowPart {
     Link,
 }
 
+impl SlowPart {
+    /// The words after "its".
+    pub fn text(self) -> &'static str {
+        match self {
+            SlowPart::Disk => "disk",
+            SlowPart::Link => "link to the master",
+        }
+    }
+}
+
 impl CatchUp {
     /// The value of the node that has sent this heartbeat.
     pub fn of(beat: &Beat) -> CatchUp {
         if beat.in_step { CatchUp::measured(beat) } else { CatchUp::NotFollowing }
     }
 
-    /// The same for a node that is not in sync because it is elected, and does not serve yet.
+    /// The same for a node that is known to follow, or to be elected.
     pub(crate) fn measured(beat: &Beat) -> CatchUp {
         let report = beat.catch_up.unwrap_or_default();
         if !report.is_behind {

@@ -138,6 +138,7 @@ pub fn report_of_older_node(status: &Status) -> StatusReport {
         proxies.map(|proxy| ProxyVersion { name: proxy.name.clone(), version: None }).collect();
     let (claims, grounds) = super::claims::of_older_node(status);
     StatusReport {
+        catch_up: Vec::new(),
         status: status.clone(),
         explanation,
         steps: steps.collect(),

@@ -2,7 +2,7 @@
 
 use packmaster_proto::control::{Chase, Outrun, TurnStall};
 
-use super::{Facts, Finding};
+use super::{Facts, Finding, lag};
 use crate::admin::advice::{Advice, advise_on_endless_pack};
 use crate::admin::model::NodeStatus;
 use crate::admin::render::glance::recent_latency_ms;
@@ -10,6 +10,7 @@ use crate::admin::render::{format_ms_whole, milliseconds};
 use crate::durus::COMMITS_IN_MEMORY;
 use crate::durus::memory::describe_oversized;
 use crate::next_step::ctl;
+use crate::policy::catch_up::{CatchUp, SlowPart};
 use crate::policy::gain::Shortfall;
 use crate::types::bytes_text;
 
@@ -39,16 +40,20 @@ pub(super) fn find_slow_pack(facts: &Facts<'_>) -> Vec<Finding> {
 pub(super) fn find_outrun_work(facts: &Facts<'_>) -> Vec<Finding> {
     let findings = facts.view.fresh_beats().filter_map(|(member, beat)| {
         let outrun = beat.outrun.as_ref().or(beat.report().outruns.first())?;
-        Some(describe_outrun(&member.name, outrun).about(&member.name))
+        let slow_part = CatchUp::measured(beat).backlog().map(|backlog| backlog.slow_part);
+        Some(describe_outrun(&member.name, outrun, slow_part).about(&member.name))
     });
     findings.collect()
 }
 
-fn describe_outrun(name: &str, outrun: &Outrun) -> Finding {
+fn describe_outrun(name: &str, outrun: &Outrun, slow_part: Option<SlowPart>) -> Finding {
     let faster_node = format!("give {name} a faster disk or network");
     let faster_jobs = format!("give {name} a faster disk");
     let (what, remedy) = match outrun.chase() {
-        Chase::MasterFile => (format!("{name} cannot catch up with the master"), faster_node),
+        Chase::MasterFile => (
+            format!("{name} cannot catch up with the master"),
+            slow_part.map_or(faster_node, |part| lag::remedy(name, part)),
+        ),
         Chase::Rebase => (
             format!("{name} fetches the master's file more slowly than it grows"),
             format!("raise limits.fetch_bytes_per_s_max if it is set, or {faster_node}"),
@@ -66,10 +71,10 @@ fn describe_outrun(name: &str, outrun: &Outrun) -> Finding {
         Chase::Unknown => (format!("{name} cannot catch up with new commits"), faster_node),
     };
     let (rates, gap) = (Shortfall::of(outrun).rates_text(), bytes_text(outrun.gap_bytes));
-    let why = format!(
-        "shows which clients write. The gap closes by itself when they write less. Otherwise {remedy}"
-    );
-    Finding::new(format!("{what}: {rates}. It is about {gap} behind."), ctl("top", why))
+    Finding::new(
+        format!("{what}: {rates}. It is about {gap} behind."),
+        lag::advise_on_overload(&remedy),
+    )
 }
 
 pub(super) fn find_failed_pack(facts: &Facts<'_>) -> Vec<Finding> {

@@ -1,6 +1,6 @@
 //! Members that do not take part, and what else keeps the cluster from committing or failing over.
 
-use super::{Facts, Finding, advise_log};
+use super::{Facts, Finding, advise_log, lag};
 use crate::admin::advice::Advice;
 use crate::admin::model::words::NodeRole;
 use crate::admin::model::{Certainty, NodeStatus, Verdict};
@@ -71,7 +71,7 @@ pub(super) fn find_voters_not_in_sync(facts: &Facts<'_>) -> Vec<Finding> {
     let finding = |reason: &DegradedReason| {
         let (DegradedReason::NotInStep(id)
         | DegradedReason::NotCounted(id)
-        | DegradedReason::Behind { node: id, .. }) = reason
+        | DegradedReason::Behind(id, _)) = reason
         else {
             return None;
         };
@@ -79,6 +79,9 @@ pub(super) fn find_voters_not_in_sync(facts: &Facts<'_>) -> Vec<Finding> {
         let is_down = !node.answering && !node.is(NodeRole::Learner) && !node.is(NodeRole::Leaving);
         if is_down || node.quarantined.is_some() || node.failing.is_some() {
             return None;
+        }
+        if let DegradedReason::Behind(_, value) = reason {
+            return Some(lag::finding_of_lagging_voter(&node.name, *value));
         }
         let text = format!("{}.", degraded_reason_text(facts.view, facts.status, reason));
         let advice = facts.advice_about(&node.name);

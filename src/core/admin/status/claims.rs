@@ -5,7 +5,7 @@
 
 use packmaster_proto::control::{Beat, LostEnd};
 
-use super::{exclusion, hosts, safety};
+use super::{catch_up, exclusion, hosts, safety};
 use crate::admin::model::Certainty::{Disproved, Proved, Unknown};
 use crate::admin::model::{Certainty, Claims, DataSafety, Grounds, Status};
 use crate::admin::view::ClusterView;
@@ -73,8 +73,9 @@ fn takes_commits(view: &ClusterView, members_are_current: Certainty) -> Certaint
     }
     let is_state_outdated = members_are_current == Disproved
         || view.fresh_beats().any(|(_, beat)| beat.in_step && beat.promised > view.state.epoch);
-    let are_stopped =
-        is_master_known_to_wait(view) || are_too_few_following(view, members_are_current);
+    let are_stopped = catch_up::awaited_voter(view).is_some()
+        || is_master_known_to_wait(view)
+        || are_too_few_following(view, members_are_current);
     if (are_stopped && !is_state_outdated) || mutant!(CutOffNodeJudges) {
         Disproved
     } else {
@@ -159,7 +160,7 @@ pub(in crate::admin) fn do_running_voters_have_all(view: &ClusterView) -> bool {
 fn data_safety(view: &ClusterView, status: &Status, knows_voters: bool) -> DataSafety {
     let lone_commits = Vec::from_iter(view.sole_voter_copies().map(|(_, count)| count));
     let is_undamaged = |id| view.fresh_beat(id).is_some_and(|beat| harmful_damage(beat).is_none());
-    let is_near = |id: &NodeId| is_undamaged(*id) && safety::lag_if_far_behind(view, *id).is_none();
+    let is_near = |id: &NodeId| is_undamaged(*id) && view.catch_up(*id).is_current();
     if has_recent_local_loss(view)
         || has_proxy_seen_loss(view)
         || view.fresh_beats().any(|(_, beat)| has_cut_committed_data(view, beat))

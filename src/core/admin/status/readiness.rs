@@ -4,6 +4,9 @@
 //! as long as the cut lasts. So a node also needs recent proof, by heartbeats in both directions, that its master and a
 //! majority of the data voters hear each other. Witnesses do not count, since commits do not need them.
 //!
+//! A slave also fails for its own lag, once that has lasted some seconds. The master never does, so that a load balancer
+//! keeps a node.
+//!
 //! Safety depends on none of this: a master without a majority commits nothing, whatever its pages say.
 
 use packmaster_proto::control::Beat;
@@ -73,7 +76,7 @@ pub enum ReadinessFailure {
     /// The node is not in sync, and has this state.
     #[error("not in sync: {0}")]
     NotInStep(String),
-    /// The node is this many bytes behind, which is more than the check allows.
+    /// The node is this many bytes behind: it needs too long for them, or they are more than the check allows.
     #[error("{0} bytes behind")]
     Behind(u64),
     /// The node is quarantined or failing, and has this state.
@@ -192,7 +195,7 @@ pub fn is_master(status: &Status) -> Judgement {
     }
 }
 
-/// Whether this node follows the master, at most `lag_bytes` behind it.
+/// Whether this node follows the master, has not been lagging for some seconds, and is at most `lag_bytes` behind.
 pub fn check_is_slave(status: &Status, lag_bytes: Option<u64>) -> Judgement {
     let own = require_own_row(status)?;
     if is_master_per_status(status) {
@@ -211,6 +214,7 @@ pub fn check_is_slave(status: &Status, lag_bytes: Option<u64>) -> Judgement {
         return Err(ReadinessFailure::Isolated(isolation));
     }
     match lag_bytes {
+        _ if status.is_unready_for_lag(&own.name) => Err(ReadinessFailure::Behind(own.lag.bytes)),
         Some(most) if own.lag.bytes > most => Err(ReadinessFailure::Behind(own.lag.bytes)),
         _ => Ok("slave in sync"),
     }
@@ -225,6 +229,9 @@ pub fn is_ready(status: &Status) -> Judgement {
         Some(isolation) => Err(ReadinessFailure::Isolated(isolation)),
         None if status.master.is_none() => Err(ReadinessFailure::NoMaster),
         None if !own.in_step => Err(ReadinessFailure::NotInStep(own.state_in_words().to_owned())),
+        None if status.is_unready_for_lag(&own.name) => {
+            Err(ReadinessFailure::Behind(own.lag.bytes))
+        }
         None => Ok("ready"),
     }
 }

@@ -7,11 +7,12 @@
 use packmaster_proto::control::{Beat, FenceCommand, Member, Reason};
 
 use super::certificate::certificate;
-use super::lag::{compute_lag, reported_tip};
-use super::{durability, exclusion};
+use super::lag::reported_tip;
+use super::{catch_up, durability, exclusion};
 use crate::admin::model::{IfMasterDied, PassedOverCandidate, Verdict};
 use crate::admin::view::ClusterView;
 use crate::control::Role;
+use crate::policy::catch_up::CatchUp;
 use crate::policy::eligible::{
     CandidateRank, IneligibleReason, best, check_electable, check_promotable, counts,
     harmful_damage, is_position_compared,
@@ -19,12 +20,6 @@ use crate::policy::eligible::{
 use crate::policy::quorums::{self, VoterCounts};
 use crate::replication::quorum::Durability;
 use crate::types::{Epoch, NodeId, Seq};
-
-/// A slave that is missing more transactions than this counts as behind. A busy cluster commits some hundreds between
-/// two heartbeats.
-const LAG_TRANSACTIONS_MAX: u64 = 5_000;
-/// The same limit in bytes, for large transactions.
-const LAG_BYTES_MAX: u64 = 32 << 20;
 
 /// Why a cluster that takes commits is not healthy.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,8 +32,8 @@ pub(in crate::admin) enum DegradedReason {
     LargeCommitsRefused(u64),
     /// A member that was dropped from the voters is back, and does not count again yet.
     NotCounted(NodeId),
-    /// A voter is in sync but far behind.
-    Behind { node: NodeId, transactions: u64, bytes: u64 },
+    /// A voter is in sync, but not current.
+    Behind(NodeId, CatchUp),
     /// The node has damaged blocks that are not repaired.
     Damaged { node: NodeId, block_count: u64 },
     /// The last verification of the node's file found something wrong.
@@ -81,7 +76,7 @@ pub(super) fn can_commit(view: &ClusterView) -> bool {
     let has_majority = view.voters().into_iter().filter(counts).count() >= view.majority();
     let is_full = view.smallest_refused_commit_bytes() == Some(0) && !mutant!(FullDisksTakeCommits);
     let commits_stop = commits_wait || view.is_master_stalled() || is_full;
-    has_majority && !commits_stop
+    has_majority && !commits_stop && catch_up::awaited_voter(view).is_none()
 }
 
 /// Everything that is wrong, the most important first.
@@ -89,10 +84,10 @@ pub(in crate::admin) fn degraded_reasons(view: &ClusterView) -> Vec<DegradedReas
     let mut found = disk_space_degraded_reasons(view);
     found.extend(view.has_outdated_members().then_some(DegradedReason::FormerVoters));
     for node in view.voters() {
-        if !view.in_step(node) {
-            found.push(DegradedReason::NotInStep(node));
-        } else if let Some((transactions, bytes)) = lag_if_far_behind(view, node) {
-            found.push(DegradedReason::Behind { node, transactions, bytes });
+        match view.catch_up(node) {
+            CatchUp::Current { .. } => {}
+            CatchUp::NotFollowing => found.push(DegradedReason::NotInStep(node)),
+            value => found.push(DegradedReason::Behind(node, value)),
         }
     }
     // Members that are to vote, and do not yet.
@@ -151,13 +146,6 @@ fn disk_space_degraded_reasons(view: &ClusterView) -> Vec<DegradedReason> {
     refused.into_iter().chain(short.map(DegradedReason::ShortOfSpace)).collect()
 }
 
-/// How many transactions and bytes this node is missing, if it counts as behind.
-pub(super) fn lag_if_far_behind(view: &ClusterView, node: NodeId) -> Option<(u64, u64)> {
-    let lag = compute_lag(view, node, view.fresh_beat(node)?);
-    let is_behind = lag.transactions > LAG_TRANSACTIONS_MAX || lag.bytes > LAG_BYTES_MAX;
-    is_behind.then_some((lag.transactions, lag.bytes))
-}
-
 /// How many more nodes may fail without stopping commits, if the worst ones fail.
 pub(super) fn tolerable_failure_count(view: &ClusterView) -> u32 {
     if !can_commit(view) || exclusion::of_answering_node(view).is_some() {
@@ -178,9 +166,10 @@ pub(super) fn tolerable_failure_count(view: &ClusterView) -> u32 {
 pub(super) fn spare_voters_without(view: &ClusterView, failed: &[NodeId]) -> Option<usize> {
     let mut in_step = view.in_sync_voters();
     in_step.retain(|id| !failed.contains(id));
-    // Commits would wait for a node that is far behind.
+    // Commits would wait for a node that is not current.
     let full = view.voters_without_space(0);
-    let is_near = |id: &&NodeId| lag_if_far_behind(view, **id).is_none() && !full.contains(id);
+    let is_current = |id: NodeId| view.catch_up(id).is_current() || mutant!(LagKeepsClaim);
+    let is_near = |id: &&NodeId| is_current(**id) && !full.contains(id);
     let near = in_step.iter().filter(is_near).count();
     // The worst case: the nodes that could replace the master fail first.
     let members = in_step.iter().filter_map(|id| view.member(*id));

@@ -3,8 +3,8 @@
 use packmaster_proto::control::Imported;
 use packmaster_proto::first_clause;
 
-use super::exclusion;
 use super::safety::{self, DegradedReason};
+use super::{catch_up, exclusion};
 use crate::admin::model::words::NodeRole;
 use crate::admin::model::{Certainty, Claims, DataSafety, Grounds, NodeStatus, Status, Verdict};
 use crate::admin::render;
@@ -13,9 +13,6 @@ use crate::admin::view::ClusterView;
 use crate::policy::patience;
 use crate::replication::quorum::Durability;
 use crate::types::NodeId;
-
-/// The summary names a node that has been missing a commit for this long. That is more than two of the slowest syncs.
-pub(super) const CATCHING_UP_LAG_S_MIN: f64 = 5.0;
 
 /// Where a summary is shown. A headline already gives the verdict, and says if data is safe.
 #[derive(Clone, Copy, PartialEq)]
@@ -44,7 +41,7 @@ impl Summary<'_> {
             _ => format!("{} {}", self.data_sentence(), self.redundancy_sentence()),
         };
         let (verdict, mut line) = match status.verdict {
-            Verdict::Healthy => ("Healthy: ", healthy_summary(status, &safety)),
+            Verdict::Healthy => ("Healthy: ", healthy_summary(view, status, &safety)),
             Verdict::Degraded => ("Degraded: ", degraded_summary(view, status, &safety)),
             Verdict::Unavailable => unavailable_summary(self),
         };
@@ -124,11 +121,19 @@ impl Summary<'_> {
                 "Two voters are not safer than one: commits stop if either fails. Add a third, or a witness, on a host \
                  of its own."
             }
+            (Certainty::Disproved, _) if is_lag_all_that_is_wrong(self.view) => {
+                "After a further failure, commits may have to wait that long."
+            }
             (Certainty::Disproved, _) => "The cluster survives no further failure.",
             (Certainty::Unknown, _) => "A further failure may stop commits.",
         };
         sentence.to_owned()
     }
+}
+
+fn is_lag_all_that_is_wrong(view: &ClusterView) -> bool {
+    let reasons = safety::degraded_reasons(view);
+    !reasons.is_empty() && reasons.iter().all(|reason| matches!(reason, DegradedReason::Behind(..)))
 }
 
 fn local_risk_sentence(status: &Status) -> String {
@@ -189,7 +194,7 @@ fn recent_import_sentence(view: &ClusterView) -> Option<String> {
         .then(|| format!(" {} serves an imported copy of {file}.", view.name(view.own)))
 }
 
-fn healthy_summary(status: &Status, safety: &str) -> String {
+fn healthy_summary(view: &ClusterView, status: &Status, safety: &str) -> String {
     let master = status.master.as_deref().unwrap_or("nobody");
     if status.nodes.len() == 1 && !status.has_durability(Durability::Local) {
         // Only a cluster with its own CA can invite.
@@ -197,12 +202,13 @@ fn healthy_summary(status: &Status, safety: &str) -> String {
         let remedy = if can_invite { " yet: run `packmaster invite` to add a host" } else { "" };
         return format!("{master} is master, and the only node. There is no redundancy{remedy}.");
     }
-    let is_late = |node: &&NodeStatus| node.in_step && node.lag.seconds >= CATCHING_UP_LAG_S_MIN;
+    // A voter that is not current would have changed the verdict.
+    let is_late = |node: &&NodeStatus| view.catch_up(NodeId(node.id)).backlog().is_some();
     if let Some(late) = status.nodes.iter().find(is_late) {
         let apart = learners_apart(status).map(|apart| format!(", and {apart} in sync"));
-        let name = &late.name;
+        let late = catch_up::lag_text(&late.name, view.catch_up(NodeId(late.id)));
         let apart = apart.unwrap_or_default();
-        return format!("{master} is master, but {name} is still catching up{apart}. {safety}");
+        return format!("{master} is master, but {late}{apart}. {safety}");
     }
     let all = if status.nodes.iter().all(|node| node.in_step) { "nodes" } else { "voters" };
     let but = learners_apart(status).map(|apart| format!(", but {apart}")).unwrap_or_default();
@@ -245,10 +251,7 @@ pub(in crate::admin) fn degraded_reason_text(
         }
         LargeCommitsRefused(bytes) => format!("it refuses {}", refused_commits_text(view, *bytes)),
         NotCounted(node) => format!("{} does not count as a voter yet", name(node)),
-        Behind { node, transactions, bytes } => {
-            let bytes = render::bytes(*bytes);
-            format!("{} is {transactions} transactions behind ({bytes})", name(node))
-        }
+        Behind(node, value) => catch_up::lag_text(&name(node), *value),
         Damaged { node, block_count: 1 } => {
             format!("a damaged block of {}'s file is not repaired", name(node))
         }
@@ -343,6 +346,10 @@ fn unavailable_summary(summary: &Summary<'_>) -> (&'static str, String) {
             refused_commits_text(view, bytes)
         );
         return ("Unavailable: ", why);
+    }
+    if let Some((node, backlog)) = catch_up::awaited_voter(view) {
+        let (waits, data) = (catch_up::wait_text(view, node, &backlog), summary.data_sentence());
+        return ("Unavailable: ", format!("commits {waits}. They resume by themselves. {data}"));
     }
     let now = &status.durability_now;
     if !now.waits_for.is_empty() && view.in_sync_voters().len() >= view.majority() {

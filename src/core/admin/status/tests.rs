@@ -321,23 +321,6 @@ fn the_greatest_position_wins_then_the_priority() {
 }
 
 #[test]
-fn the_first_line_names_a_node_that_has_long_been_missing_a_commit() {
-    let mut view = cluster(3);
-    *edit(&mut view, 3) = beat(97);
-    edit(&mut view, 3).report.as_mut().unwrap().state = "catching up".into();
-    view.now_wall_us = beat(100).report().tip_wall_us + 1_000_000;
-    assert!(status(&view).summary.contains("all nodes are in sync"));
-    assert_eq!(status(&view).nodes[2].state_in_words(), "in sync");
-    view.now_wall_us += 7_000_000;
-    assert_eq!(status(&view).nodes[2].state_in_words(), "catching up");
-    let summary = status(&view).summary;
-    assert!(
-        summary.starts_with("Healthy: n1 is master, but n3 is still catching up."),
-        "{summary}"
-    );
-}
-
-#[test]
 fn lag_has_transactions_bytes_and_seconds() {
     let mut view = cluster(3);
     *edit(&mut view, 3) = beat(97);
@@ -709,20 +692,6 @@ fn without_a_raft_leader_no_failure_is_survived() {
     assert_eq!(status(&view).verdict, Verdict::Healthy);
 }
 
-#[test]
-fn a_slave_that_is_far_behind_is_shown_as_behind() {
-    let mut view = cluster(3);
-    for id in [1, 2] {
-        *edit(&mut view, id) = Beat { open: id == 1, ..beat(12_100) };
-    }
-    let told = status(&view);
-    assert_eq!((told.verdict, told.survives_failures), (Verdict::Degraded, 0));
-    assert!(told.summary.contains("n3 is 12000 transactions behind"), "{}", told.summary);
-    // At any moment this many transactions are on their way.
-    *edit(&mut view, 3) = beat(12_000);
-    assert_eq!(status(&view).verdict, Verdict::Healthy);
-}
-
 /// The node had reported before that it lacks nothing.
 #[test]
 fn a_stopped_node_is_behind_by_what_was_written_since() {
@@ -799,6 +768,7 @@ fn certificates_that_expire_are_named_with_the_remedy() {
     assert!(told.starts_with(wanted), "{told}");
 }
 
+mod catch_up;
 mod claims;
 mod events;
 

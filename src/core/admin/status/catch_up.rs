@@ -1,0 +1,97 @@
+//! What the status says about nodes that need time to catch up (`policy::catch_up`).
+
+use packmaster_proto::control::Beat;
+use serde::{Deserialize, Serialize};
+
+use crate::admin::view::ClusterView;
+use crate::policy::catch_up::{Backlog, CatchUp, SlowPart};
+use crate::replication::quorum::Durability;
+use crate::types::NodeId;
+
+/// One entry of `catch_up` in the status.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct CatchUpStatus {
+    /// The name of a member that keeps data.
+    pub name: String,
+    /// How near it is to what is committed.
+    pub state: CatchUpState,
+    /// How long it would need if the clients wrote no more. 0 if it is current; `null` if that is unknown.
+    pub seconds: Option<f64>,
+    /// What limits its rate; `null` if it is current, or does not follow.
+    pub slow_part: Option<SlowPart>,
+}
+
+/// The variants of [`CatchUp`], for JSON.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[allow(missing_docs, reason = "`CatchUp` describes them")]
+pub enum CatchUpState {
+    Current,
+    CatchingUp,
+    FallingBehind,
+    NotFollowing,
+}
+
+pub(super) fn catch_up_status(view: &ClusterView) -> Vec<CatchUpStatus> {
+    let row = |id: NodeId| {
+        let value = view.catch_up(id);
+        let state = match value {
+            CatchUp::Current { .. } => CatchUpState::Current,
+            CatchUp::CatchingUp(_) => CatchUpState::CatchingUp,
+            CatchUp::FallingBehind(_) => CatchUpState::FallingBehind,
+            CatchUp::NotFollowing => CatchUpState::NotFollowing,
+        };
+        let needs_ms =
+            if value.is_current() { Some(0) } else { value.backlog().and_then(|it| it.needs_ms) };
+        CatchUpStatus {
+            name: view.name(id),
+            state,
+            seconds: needs_ms.map(|ms| ms as f64 / 1000.0),
+            slow_part: value.backlog().map(|backlog| backlog.slow_part),
+        }
+    };
+    view.data_members().map(|member| row(NodeId(member.id))).collect()
+}
+
+/// The voter that commits wait for because it catches up, also in an epoch that cannot open without it. If they need
+/// several, the one that takes longest. None if enough voters are current, or too few follow at all.
+pub(in crate::admin) fn awaited_voter(view: &ClusterView) -> Option<(NodeId, Backlog)> {
+    let master = NodeId(view.mastership()?.master);
+    let is_in_epoch = |beat: &&Beat| beat.takes_part && beat.promised == view.state.epoch;
+    let is_open = view.fresh_beat(master).filter(is_in_epoch)?.open;
+    let needed = match view.durability() {
+        Durability::Local if is_open => return None,
+        Durability::All if is_open => view.voters().len(),
+        _ => view.majority(),
+    };
+    let backlog_of_follower = |id: NodeId| {
+        let beat = view.fresh_beat(id).filter(is_in_epoch)?;
+        let follows = id == master || (beat.in_step && view.stalled_from_master(id).is_none());
+        follows.then(|| (id, CatchUp::measured(beat).backlog()))
+    };
+    let mut followers = Vec::from_iter(view.voters().into_iter().filter_map(backlog_of_follower));
+    followers.sort_by_key(|(_, backlog)| backlog.map(|it| it.needs_ms.unwrap_or(u64::MAX)));
+    let (id, backlog) = *followers.get(needed.checked_sub(1)?)?;
+    Some((id, backlog?)).filter(|_| !mutant!(WaitForCatchUpUntold))
+}
+
+/// What follows the word "commits", such as "wait for n3, which has to catch up (25.0 MiB, about 33 s)".
+pub(in crate::admin) fn wait_text(view: &ClusterView, node: NodeId, backlog: &Backlog) -> String {
+    format!("wait for {}, which has to catch up ({})", view.name(node), backlog.text())
+}
+
+/// A clause such as "n3 is catching up (25.0 MiB, about 33 s)".
+pub(in crate::admin) fn lag_text(name: &str, value: CatchUp) -> String {
+    match value {
+        CatchUp::Current { .. } => format!("{name} is current"),
+        CatchUp::CatchingUp(backlog) => format!("{name} is catching up ({})", backlog.text()),
+        CatchUp::FallingBehind(backlog) => {
+            let part = backlog.slow_part.text();
+            format!(
+                "{name} falls behind, since its {part} is slower than the clients ({})",
+                backlog.text()
+            )
+        }
+        CatchUp::NotFollowing => format!("{name} is not in sync"),
+    }
+}
