@@ -124,8 +124,9 @@ impl Controller {
             return;
         }
         if state.voters().contains(&id) {
+            let is_ready = |other| view.catch_up(other).is_ready_for_election();
             let successor =
-                if id == master { view.best_in_sync(master, |_| true) } else { Some(master) };
+                if id == master { view.best_in_sync(master, is_ready) } else { Some(master) };
             let Some(transfer_target) = successor else { return };
             let voters = state.voters().into_iter().filter(|voter| *voter != id).collect();
             let change =

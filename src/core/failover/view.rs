@@ -100,7 +100,7 @@ impl ControllerView<'_> {
     }
 
     /// The transfer target, which takes over from a master that continues until then: the best of the voters that are
-    /// in sync and may be master.
+    /// in sync and may be master, and a current one if there is any.
     pub(super) fn best_in_sync(
         &self,
         master: NodeId,
@@ -144,6 +144,7 @@ impl ControllerView<'_> {
                 .with_maintenance(self.state.maintenance())
         };
         let ready = self.state.voters().into_iter().filter(can_take_over);
-        ready.map(candidate).max().map(|best| best.node)
+        // Clients would wait until a node that is not current has caught up.
+        ready.max_by_key(|id| (self.catch_up(*id).is_current(), candidate(*id)))
     }
 }

@@ -24,6 +24,7 @@ use std::cmp::{Ordering, Reverse};
 use packmaster_proto::control::{BadBlocks, Beat, DamageContent, Maintenance, Reason};
 
 use crate::control::{Member, Role, State};
+use crate::policy::catch_up::CatchUp;
 use crate::types::{Chain, Epoch, Generation, NodeId, Seq};
 
 /// Why a node cannot become master. The texts are ends of sentences such as "n2 cannot be master: ...".
@@ -160,7 +161,9 @@ pub fn counts(beat: &Beat, file: AgreedFile) -> bool {
 
 /// Whether the serving master, whose heartbeat is `masters_beat`, can count on the acknowledgements of the node `id`.
 pub fn keeps_up(id: NodeId, beat: &Beat, masters_beat: &Beat) -> bool {
-    beat.in_step && beat.failing.is_empty() && !masters_beat.absent.contains(&id.0)
+    CatchUp::of(beat).is_current()
+        && beat.failing.is_empty()
+        && !masters_beat.absent.contains(&id.0)
 }
 
 /// Unrepaired damage in the node's current file.

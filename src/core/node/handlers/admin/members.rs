@@ -368,8 +368,7 @@ pub(super) fn plan_set_member(
 /// Refuses if, without this voter, the cluster would tolerate no failure at all, and would be worse off than now.
 fn survives_without(id: NodeId, name: &str, own: &Beat, cx: &Context) -> Result<(), Rejection> {
     let view = consensus::controller_view(own, cx);
-    let in_step =
-        |id: &NodeId| view.live_heartbeat(*id).is_some_and(|beat| beat.in_step || beat.open);
+    let is_current = |id: &NodeId| view.catch_up(*id).is_current();
     let votes = |id: &NodeId| view.live_heartbeat(*id).is_some_and(|beat| beat.takes_part);
     let state = &cx.control;
     // Earlier requested changes count as complete, so that two changes cannot each rely on the other's member.
@@ -387,8 +386,8 @@ fn survives_without(id: NodeId, name: &str, own: &Beat, cx: &Context) -> Result<
         quorums::tolerated_failures(raft, VoterCounts::count(&data, works), may_shrink)
     };
     // During an election, and until the next heartbeats, no voter is in sync. So those that vote are counted instead.
-    let (when, works): (_, &dyn Fn(&NodeId) -> bool) = match survives(None, &in_step) {
-        Some(_) if state.is_open() => ("now", &in_step),
+    let (when, works): (_, &dyn Fn(&NodeId) -> bool) = match survives(None, &is_current) {
+        Some(_) if state.is_open() => ("now", &is_current),
         _ => ("once its voters are in sync,", &votes),
     };
     let now = survives(None, works);
