@@ -126,6 +126,8 @@ pub struct Client {
     pub reads_slowly: bool,
     /// The client changes this counter, and reads no other.
     pub only_counter: Option<usize>,
+    /// With `only_counter`: the client reads it, and changes nothing.
+    pub only_reads: bool,
     /// The client changes one of these rows after the other, at random.
     pub only_rows: Vec<usize>,
     /// The plans given by a story. Such a client does nothing else, and stays connected in between.
@@ -193,6 +195,7 @@ impl Client {
             padding_bytes: 0,
             reads_slowly: false,
             only_counter: None,
+            only_reads: false,
             only_rows: Vec::new(),
             directed: None,
             quiet: false,

@@ -27,6 +27,7 @@ pub mod parse;
 pub mod physics;
 pub mod rng;
 pub mod soak;
+pub mod switches;
 pub mod trace;
 pub mod world;
 

@@ -3,6 +3,7 @@
 use super::faults::weight;
 use super::physics::{ThroughputLimits, mb};
 use super::rng::Rng;
+use super::switches::{Course, Switches};
 
 /// In this many of 1,000 seeds, links, disks and processors have limited speeds.
 const PHYSICS_PERMILLE: u64 = 50;
@@ -113,6 +114,8 @@ pub struct Options {
     pub maintenance: bool,
     /// An administrator restores earlier states, and the cluster has an archive.
     pub restores: bool,
+    /// The cluster has an archive, also without `restores`.
+    pub archives: bool,
     /// With `restores`: the clock of the first node jumps by hours or years, and no other clock jumps.
     pub wrong_clock: bool,
     /// Small files get a saved index, too, so that nodes start without verifying all of them.
@@ -162,6 +165,10 @@ pub struct Options {
     pub crowding: Option<Crowding>,
     /// The run ends with this work, beside clients that never pause.
     pub busy: Option<BusyWork>,
+    /// With `busy`: what happens meanwhile.
+    pub course: Course,
+    /// The seed draws `busy`, `course`, the members, the proxies and the archive, as far as these leave them open.
+    pub switches: Option<Switches>,
     /// At the end, all nodes restart, and heartbeats of the old processes arrive late.
     pub late_beats: bool,
     /// The speeds of links, disks and processors. `None`: all are unlimited, so the size of data costs no time.
@@ -225,6 +232,8 @@ pub enum Crowding {
 /// What a cluster does beside clients that never pause (`world::busy`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BusyWork {
+    /// Nothing but to serve them.
+    Load,
     Pack,
     /// With `pack.rate` alone, the nodes would not gain on the clients.
     PackAtLowRate,
@@ -276,6 +285,7 @@ impl Default for Options {
             echo: false,
             maintenance: false,
             restores: false,
+            archives: false,
             wrong_clock: false,
             indexes: false,
             early_death_permille: 0,
@@ -301,6 +311,8 @@ impl Default for Options {
             has_real_sizes: false,
             crowding: None,
             busy: None,
+            course: Course::default(),
+            switches: None,
             late_beats: false,
             physics: None,
             disk_bytes: None,
@@ -594,6 +606,11 @@ impl Options {
             last_pack_permille: 0,
             ..Options::default()
         }
+    }
+
+    /// The busy world with these switches.
+    pub fn with_switches(switches: Switches) -> Options {
+        Options { switches: Some(switches), ..Options::with_busy_clients(BusyWork::Load, 0) }
     }
 
     /// No faults but the partitions that a load balancer has to notice.

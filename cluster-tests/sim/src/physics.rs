@@ -76,6 +76,15 @@ impl ThroughputLimits {
         }
     }
 
+    /// The time that a commit's bytes take: from the client to its node, from there to the master, from there to the
+    /// slaves, and to the disks. Every node on the way also has to process them.
+    pub fn commit_us(self, bytes: u64) -> u64 {
+        us(bytes, self.client)
+            + 2 * us(bytes, self.line)
+            + 2 * us(bytes, self.disk)
+            + 3 * stored_us(bytes)
+    }
+
     /// The limits for clients, in the scale of the simulation.
     pub fn limits(usual: Limits) -> Limits {
         Limits {
@@ -89,6 +98,22 @@ impl ThroughputLimits {
             command_bytes_per_s_min: usual.command_bytes_per_s_min / SCALE,
             ..usual
         }
+    }
+}
+
+/// A disk or link that becomes faster.
+#[derive(Clone, Copy)]
+pub struct SpeedUp {
+    pub at_us: u64,
+    pub old_bytes_per_s: u64,
+    pub new_bytes_per_s: u64,
+}
+
+impl SpeedUp {
+    /// When something ends that would have ended at `end_us`.
+    pub fn moved(self, end_us: u64) -> u64 {
+        let left_us = end_us.saturating_sub(self.at_us);
+        end_us.min(self.at_us + left_us * self.old_bytes_per_s / self.new_bytes_per_s)
     }
 }
 

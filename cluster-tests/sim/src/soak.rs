@@ -2,6 +2,7 @@
 
 use crate::faults::weight;
 use crate::rng::Rng;
+use crate::switches::Switches;
 use crate::{BusyWork, Crowding, MissedChanges, Options, SlowJob, StallScenario};
 
 /// Half of the seeds get `Options::of_long_run`. The others get one of the kinds of `tests/simulation` that it lacks.
@@ -31,6 +32,10 @@ pub fn options_of(seed: u64) -> Options {
             Restore,
         ];
         return Options::with_busy_clients(works[rng.index(works.len())], rng.number());
+    }
+    // Drawn apart, so that the seeds that have failed once keep their kind.
+    if Rng::new(seed ^ 0x6275_7379).chance(300) {
+        return Options::with_switches(Switches::default());
     }
     let mut kinds = under_random_faults();
     kinds.extend(around_one_hardship(&mut rng));

@@ -79,7 +79,7 @@ use super::client_log::{ClientLog, Tag};
 use super::disk::{FreeSpace, Medium, UnsyncedWriteLoss};
 use super::faults::Schedule;
 use super::ledger::Ledger;
-use super::physics::SCALE;
+use super::physics::{SCALE, SpeedUp};
 use super::rng::Rng;
 use super::trace::Trace;
 use super::{Counts, Options};
@@ -116,7 +116,7 @@ pub struct World {
     askers: AdminRequests,
     /// The requests of administrators that are not answered yet, by number.
     open_requests: BTreeMap<u64, requests::OpenRequest>,
-    busy: busy::BusyClients,
+    busy: busy::BusyWorld,
     waits: waits::WaitChecker,
     queues: queues::QueueChecker,
     claims: claims::ClaimChecker,
@@ -208,6 +208,8 @@ pub struct World {
 
 impl World {
     pub fn new(seed: u64, options: &Options, trace: Trace) -> World {
+        let drawn = options.switches.as_ref().map(|switches| switches.draw(seed, options));
+        let options = drawn.as_ref().unwrap_or(options);
         let mut rng = Rng::new(seed);
         let nodes = options.nodes + options.spares;
         let drifts = rng.chance(400);
@@ -363,6 +365,15 @@ impl World {
         self.queue.insert((self.now + after_us, self.order), event);
     }
 
+    /// Moves the chosen events closer, since their work now advances at another rate. They keep their order.
+    fn speed_up_events(&mut self, speed_up: SpeedUp, is_chosen: impl Fn(&Event) -> bool) {
+        let chosen = self.queue.iter().filter(|(_, event)| is_chosen(event));
+        for key in Vec::from_iter(chosen.map(|(key, _)| *key)) {
+            let event = self.queue.remove(&key).expect("the event is in the queue");
+            self.at(speed_up.moved(key.0) - self.now, event);
+        }
+    }
+
     /// How long the node's process has been running, by its own clock.
     fn lived_us(&self, node: usize) -> u64 {
         let host = &self.hosts[node];
@@ -401,7 +412,7 @@ impl World {
         if self.options.maintenance {
             self.at(1_000_000, Event::Maintain);
         }
-        if self.options.restores {
+        if self.options.restores || self.options.archives {
             self.at(1_000_000, Event::Restorer);
         }
         if self.options.obstacles {
@@ -555,6 +566,8 @@ impl World {
             }
             Event::Proxy(event) => self.on_proxy_event(event),
             Event::Obstacle(event) => self.on_obstacle_event(event),
+            Event::BusyLook => self.look_at_busy_world(),
+            Event::Hardship(event) => self.on_hardship_event(event),
             Event::CopierTurn { copier } => self.copier_turn(copier),
             Event::EarlyDeath { node, .. } => self.die_early(node),
             Event::Fault => self.next_fault(),

@@ -37,6 +37,9 @@ pub(super) enum PlanPrerequisite {
 impl Client {
     pub(super) fn choose(&self, rng: &mut Rng) -> Plan {
         if let Some(counter) = self.only_counter {
+            if self.only_reads {
+                return Plan::Read { counter };
+            }
             return Plan::Count { a: counter, b: None, read: counter };
         }
         if !self.only_rows.is_empty() {

@@ -124,6 +124,8 @@ pub(super) enum Event {
     },
     Proxy(super::proxies::ProxyEvent),
     Obstacle(super::obstacles::PartialLinkFaultEvent),
+    BusyLook,
+    Hardship(super::busy::HardshipEvent),
     CopierTurn {
         copier: usize,
     },

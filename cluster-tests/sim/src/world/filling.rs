@@ -45,7 +45,7 @@ impl World {
         self.rest_equal();
     }
 
-    pub(super) fn newest_generation(&mut self) -> u64 {
+    pub(super) fn newest_generation(&self) -> u64 {
         let files = (0..self.hosts.len()).filter_map(|node| self.ledger.current(node));
         files.map(|(generation, _)| generation).max().unwrap_or(0)
     }

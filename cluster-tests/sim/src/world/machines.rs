@@ -9,11 +9,11 @@ use packmaster_core::node::{Action, Input, PollTiming};
 use packmaster_core::types::Now;
 use packmaster_proto::control::Lane;
 
-use super::World;
 use super::busy::STARVED_SHARE;
 use super::host::Process;
+use super::{Event, World};
 use crate::client::{Client, HEAP_BYTES};
-use crate::physics::{LARGE_BYTES, LARGEST_BYTES, TOLD_PER_S, us};
+use crate::physics::{LARGE_BYTES, LARGEST_BYTES, SpeedUp, TOLD_PER_S, us};
 use crate::rng::Rng;
 use crate::{Options, physics};
 
@@ -26,6 +26,8 @@ const JOB_STEP_US_MIN: u64 = 200;
 const READ_BYTES: usize = 2048;
 /// Messages longer than this count as still in flight when their connection is lost.
 const SHORT_BYTES: u64 = 1000;
+/// A message of at most this length has no object data, and so has its real size. A slow link does not delay it.
+const ENVELOPE_BYTES: u64 = 250;
 /// Of 1,000 clients, this many read slowly.
 const SLOW_PERMILLE: u64 = 250;
 /// Number of unreferenced new objects in the last large transaction, which the next pack removes. Sending a client
@@ -121,16 +123,40 @@ impl World {
     }
 
     /// How long a message occupies its lane, in microseconds.
-    pub(super) fn lane_us(&self, lane: Lane, bytes: impl FnOnce() -> u64) -> u64 {
+    pub(super) fn lane_us(
+        &self,
+        way: (usize, usize),
+        lane: Lane,
+        bytes: impl FnOnce() -> u64,
+    ) -> u64 {
         // Heartbeats have their real size here, while transactions are much smaller. They would fill slow links.
         if !physics::carries_data(lane) {
             return 0;
         }
-        let line = self.options.physics.map(|physics| physics.line);
-        match (line, self.narrow) {
-            (None, None) => 0,
-            (Some(rate), None) | (None, Some(rate)) => us(bytes(), rate),
-            (Some(line), Some(narrow)) => us(bytes(), line.min(narrow)),
+        if self.options.physics.is_none() && self.narrow.is_none() {
+            return 0;
+        }
+        let bytes = bytes();
+        self.line_us(way, bytes).max(self.narrow.map_or(0, |narrow| us(bytes, narrow)))
+    }
+
+    /// How long a message takes from one node or proxy to another, in microseconds.
+    pub(super) fn line_us(&self, way: (usize, usize), bytes: u64) -> u64 {
+        let Some(physics) = self.options.physics else { return 0 };
+        us(bytes, if bytes > ENVELOPE_BYTES { self.link_rate(way) } else { physics.line })
+    }
+
+    /// Lets the messages that are under way continue at the link's present rate.
+    pub(super) fn speed_up_link(&mut self, way: (usize, usize), old_bytes_per_s: u64) {
+        let new_bytes_per_s = self.link_rate(way);
+        let speed_up = SpeedUp { at_us: self.now, old_bytes_per_s, new_bytes_per_s };
+        if new_bytes_per_s == old_bytes_per_s {
+            return;
+        }
+        if way.0.max(way.1) < self.hosts.len() {
+            self.speed_up_lanes(way, speed_up);
+        } else {
+            self.speed_up_proxy_links(way, speed_up);
         }
     }
 
@@ -208,8 +234,8 @@ impl World {
 
     /// Sometimes makes the client's next commit a large one.
     pub(super) fn perhaps_large(&mut self, client: usize) {
-        if let Some((_, bytes)) = self.busy.bulk_writer.filter(|(writer, _)| *writer == client) {
-            self.clients[client].large_commit = bytes;
+        if let Some(bytes) = self.bulk_bytes_of(client) {
+            self.clients[client].large_commit = bytes as usize;
         }
         let Some(physics) = self.options.physics.filter(|_| !self.mending) else { return };
         if !self.rng.chance(physics.large_permille) {
@@ -230,28 +256,42 @@ impl World {
 
     /// How long the disk needs to write the tasks that wait for it.
     pub(super) fn write_waiting_us(&mut self, node: usize) -> u64 {
-        let Some(physics) = self.options.physics else { return 0 };
-        let tasks = &self.process(node).tasks;
-        let bytes: u64 = tasks.iter().map(|(_, task)| physics::disk_bytes(task)).sum();
+        if self.options.physics.is_none() {
+            return 0;
+        }
+        let bytes = self.unwritten_bytes(node);
         // A job takes half of the disk.
         let is_shared = self.options.busy.is_some() && !self.process(node).jobs.is_empty();
-        let takes_us =
-            us(bytes, self.disk_rate(node, physics.disk)) * if is_shared { 2 } else { 1 };
+        let takes_us = us(bytes, self.disk_rate(node)) * if is_shared { 2 } else { 1 };
         if takes_us > BEAT_US {
             self.count("disk writes for longer than a beat");
         }
         takes_us
     }
 
-    fn disk_rate(&self, node: usize, usual: u64) -> u64 {
-        self.busy.slow_disk.filter(|(slow, _)| *slow == node).map_or(usual, |(_, rate)| rate)
+    /// The bytes that the node has given to its disk, and that are not written yet.
+    pub(super) fn unwritten_bytes(&self, node: usize) -> u64 {
+        let tasks = self.hosts[node].process.iter().flat_map(|process| &process.tasks);
+        tasks.map(|(_, task)| physics::disk_bytes(task)).sum()
+    }
+
+    /// Lets the write and the jobs that are under way continue at the disk's present rate.
+    pub(super) fn speed_up_disk(&mut self, node: usize, old_bytes_per_s: u64) {
+        let new_bytes_per_s = self.disk_rate(node);
+        let speed_up = SpeedUp { at_us: self.now, old_bytes_per_s, new_bytes_per_s };
+        self.speed_up_events(speed_up, |event| match event {
+            Event::DiskRun { node: of, .. }
+            | Event::JobStep { node: of, .. }
+            | Event::JobReport { node: of, .. } => *of == node,
+            _ => false,
+        });
     }
 
     /// How long a step of a job takes that reads and writes so many bytes. None if that time is random in this world.
     pub(super) fn job_step_us(&self, node: usize, bytes: u64, is_urgent: bool) -> Option<u64> {
-        let physics = self.options.physics.filter(|_| self.options.busy.is_some())?;
+        self.options.busy?;
         let is_starved = self.busy.are_processors_busy && !is_urgent;
-        let step_us = JOB_STEP_US_MIN + physics::job_us(bytes, self.disk_rate(node, physics.disk));
+        let step_us = JOB_STEP_US_MIN + physics::job_us(bytes, self.disk_rate(node));
         Some(step_us * if is_starved { STARVED_SHARE } else { 1 })
     }
 
@@ -265,14 +305,9 @@ impl World {
         self.commit_us(bytes) + us(self.longest_file(), physics.line.min(physics.disk))
     }
 
-    /// The time that a commit's bytes take: from the client to its node, from there to the master, from there to the
-    /// slaves, and to the disks. Every node on the way also has to process them.
+    /// The time that a commit's bytes take while nothing is slow.
     pub(super) fn commit_us(&self, bytes: u64) -> u64 {
-        let physics = self.options.physics.expect("the machines have a speed");
-        us(bytes, physics.client)
-            + 2 * us(bytes, physics.line)
-            + 2 * us(bytes, physics.disk)
-            + 3 * physics::stored_us(bytes)
+        self.options.physics.expect("the machines have a speed").commit_us(bytes)
     }
 
     pub(super) fn last_large(&mut self) {

@@ -15,7 +15,7 @@ use prost::Message as _;
 use super::events::MessageInFlight;
 use super::words::{self, words};
 use super::{Event, World};
-use crate::physics::carries_data;
+use crate::physics::{SpeedUp, carries_data};
 use crate::{forge, physics};
 
 /// When links are no longer throttled, waiting messages arrive after this time, in microseconds.
@@ -201,7 +201,8 @@ impl World {
         let lane = lane(&flight.message, self.small_commit_max);
         let number = lane as usize;
         let now = self.now;
-        let takes_us = self.lane_us(lane, || flight.message.encoded_len() as u64);
+        let way = (flight.from, flight.to);
+        let takes_us = self.lane_us(way, lane, || flight.message.encoded_len() as u64);
         let delay = match takes_us {
             0 => delay,
             _ => {
@@ -259,6 +260,19 @@ impl World {
                 link.free[number] = link.free[number].min(when(link.free[number]));
                 link.last[number] = link.last[number].min(when(link.last[number]));
             }
+        }
+    }
+
+    pub(super) fn speed_up_lanes(&mut self, (from, to): (usize, usize), speed_up: SpeedUp) {
+        let small_commit_max = self.small_commit_max;
+        self.speed_up_events(speed_up, |event| {
+            matches!(event, Event::Deliver(flight) if (flight.from, flight.to) == (from, to)
+                && carries_data(lane(&flight.message, small_commit_max)))
+        });
+        let link = self.link(from, to);
+        for number in [Lane::Live as usize, Lane::Bulk as usize] {
+            link.free[number] = speed_up.moved(link.free[number]);
+            link.last[number] = speed_up.moved(link.last[number]);
         }
     }
 

@@ -21,7 +21,7 @@ use prost::Message as _;
 
 use super::events::ClientInput;
 use super::{Event, World};
-use crate::physics::us;
+use crate::physics::SpeedUp;
 
 /// Of 1,000 messages other than pings, this many break their link, so that links break in every phase of every command.
 const BREAKS_PERMILLE: u64 = 6;
@@ -73,7 +73,7 @@ struct SimulatedProxyLink {
     questions: BTreeMap<u64, u64>,
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Direction {
     ToNode,
     ToProxy,
@@ -200,6 +200,10 @@ impl World {
 
     pub(super) fn waits_at_proxies(&self) -> impl Iterator<Item = Wait> {
         self.proxies.all.iter().flatten().flat_map(|process| process.core.waits())
+    }
+
+    pub(super) fn node_followed_by(&self, proxy: usize) -> usize {
+        self.proxies.all[proxy].as_ref().map_or(0, |process| process.followed)
     }
 
     pub(super) fn node_changes_of_proxy(&mut self, proxy: usize) -> u64 {
@@ -542,15 +546,16 @@ impl World {
                 self.break_link(link, 3000);
             }
         }
+        let hosts = match way {
+            Direction::ToNode => (self.hosts.len() + proxy, node),
+            Direction::ToProxy => (node, self.hosts.len() + proxy),
+        };
+        let takes = self.line_us(hosts, message.encoded_len() as u64);
         let wire = self.proxies.wires.get_mut(&link).expect("looked up above");
         if wire.is_broken {
             return;
         }
         let begins = wire.free[way as usize].saturating_sub(self.now).max(self.rng.delay(30, 5000));
-        let takes = self
-            .options
-            .physics
-            .map_or(0, |physics| us(message.encoded_len() as u64, physics.line));
         wire.free[way as usize] = self.now + begins + takes;
         for part in 0..takes / PART_US {
             self.at(
@@ -559,6 +564,21 @@ impl World {
             );
         }
         self.at(begins + takes, Event::Proxy(ProxyEvent::Arrive(link, way, Some(message))));
+    }
+
+    pub(super) fn speed_up_proxy_links(&mut self, (from, to): (usize, usize), speed_up: SpeedUp) {
+        let way = if from > to { Direction::ToNode } else { Direction::ToProxy };
+        let ends = (from.max(to) - self.hosts.len(), from.min(to));
+        let mut links = BTreeSet::new();
+        for (link, wire) in &mut self.proxies.wires {
+            if (wire.proxy.0, wire.node.0) == ends {
+                wire.free[way as usize] = speed_up.moved(wire.free[way as usize]);
+                links.insert(*link);
+            }
+        }
+        self.speed_up_events(speed_up, |event| {
+            matches!(event, Event::Proxy(ProxyEvent::Arrive(link, on, _)) if *on == way && links.contains(link))
+        });
     }
 
     /// Shows the ledger what a node confirms to a proxy, as if it had confirmed that to a master.

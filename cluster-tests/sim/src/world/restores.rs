@@ -58,7 +58,7 @@ impl World {
             self.disturb_clock();
         }
         let states = self.ledger.past_states();
-        if self.mending || states.is_empty() || !self.rng.chance(250) {
+        if self.mending || !self.options.restores || states.is_empty() || !self.rng.chance(250) {
             return;
         }
         // Mostly a state that some node still has.

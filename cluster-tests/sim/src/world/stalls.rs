@@ -21,7 +21,8 @@ const SHORT_STALLS: usize = 12;
 
 impl World {
     pub(super) fn last_stalls(&mut self) {
-        if !self.options.pulses || self.options.faults || self.options.hindrance.is_some() {
+        let has_faults = self.options.faults || self.options.switches.is_some();
+        if !self.options.pulses || has_faults || self.options.hindrance.is_some() {
             return;
         }
         // No other node can notice the stall of a single node, or replace that node.

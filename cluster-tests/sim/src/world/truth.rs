@@ -88,7 +88,7 @@ impl World {
                 && !disk.is_current_rotten()
                 && disk.free_bytes() >= AMPLE_FREE_BYTES
         };
-        let is_fast = host.slow == 1 && host.sync_us == 0;
+        let is_fast = host.slow == 1 && host.sync_us == 0 && !self.is_hindered(node);
         let has_data = self.ledger.master().is_some_and(|master| {
             let generation = |node| self.ledger.current(node).map(|(generation, _)| generation);
             generation(node) == generation(master)

@@ -1,5 +1,6 @@
 //! Work beside clients that never pause.
 
+use packmaster_sim::switches::Switches;
 use packmaster_sim::{BusyWork, Options};
 
 use crate::seeds::{Length, short_and_long};
@@ -13,6 +14,7 @@ short_and_long!(
     a_join_ends,
     a_promote_ends,
     a_restore_ends,
+    load_meets_slow_parts_and_faults,
 );
 
 fn run(length: Length, work: BusyWork) {
@@ -50,4 +52,18 @@ fn a_promote_ends(length: Length) {
 
 fn a_restore_ends(length: Length) {
     run(length, BusyWork::Restore);
+}
+
+fn load_meets_slow_parts_and_faults(length: Length) {
+    let total = length.run(4, 100, |_| Options::with_switches(Switches::default()));
+    let wanted = [
+        "master's disk slow under load",
+        "node's disk slow under load",
+        "node's link slow under load",
+        "proxy's link slow under load",
+        "master ends under load",
+        "node ends under load",
+        "proxy killed under load",
+    ];
+    length.demand(&total, &wanted);
 }
