@@ -56,6 +56,10 @@ pub(super) struct Upheavals {
 
 impl World {
     pub(super) fn note_excuses(&mut self) {
+        // A story has a load of its own.
+        if self.busy.load.is_none() {
+            return;
+        }
         let (bound, has_upheaval) = (self.present_commit_bound(), self.is_upheaval_excused());
         let is_down = |host| matches!(self.hindrance_of(host), Some(Hindrance::Down { .. }));
         let is_work_stopped = self.now < self.busy.hardships.end_us

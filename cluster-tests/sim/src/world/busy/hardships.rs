@@ -113,7 +113,7 @@ impl World {
     // ---- slow parts ----
 
     /// Returns the number of the slow part.
-    pub(super) fn make_slow(&mut self, host: usize, part: Part, bytes_per_s: u64) -> u64 {
+    pub(in crate::world) fn make_slow(&mut self, host: usize, part: Part, bytes_per_s: u64) -> u64 {
         self.trace.line(format_args!("FAULT {part:?} of host {}: {bytes_per_s} B/s", host + 1));
         self.count(match part {
             Part::Disk if host == self.last_master() => "master's disk slow under load",
@@ -130,7 +130,7 @@ impl World {
         number
     }
 
-    pub(super) fn end_slowdowns(&mut self) {
+    pub(in crate::world) fn end_slowdowns(&mut self) {
         while let Some((&number, _)) = self.busy.hardships.slow_parts.first_key_value() {
             self.recover(number);
         }

@@ -3,6 +3,7 @@
 use super::{Scenario, Setup};
 use crate::client::COUNTERS;
 use crate::physics::{SCALE, ThroughputLimits, mb, us};
+use crate::switches::Part;
 
 /// The answers that a client waits for in one transaction. It rests after each.
 const ANSWERS_PER_COMMIT: u64 = 3;
@@ -18,7 +19,7 @@ impl Setup {
 
 impl Scenario {
     pub fn limit_disk(&mut self, node: usize, mb_per_s: u64) {
-        self.world.busy.slow_disk = Some((node, mb(mb_per_s)));
+        self.world.make_slow(node, Part::Disk, mb(mb_per_s));
     }
 
     /// Starts a client for each counter. Together they store at most `mb_per_s`.
@@ -37,7 +38,7 @@ impl Scenario {
 
     /// The clients leave, and the disks are fast again.
     pub fn end_import(&mut self) {
-        self.world.busy.slow_disk = None;
+        self.world.end_slowdowns();
         self.dismiss_clients();
     }
 }
