@@ -29,6 +29,7 @@ mod first_root;
 mod limits;
 pub(crate) mod memory;
 mod oids;
+pub(crate) mod progress;
 pub(crate) mod reads;
 mod requests;
 mod sessions;

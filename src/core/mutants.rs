@@ -388,6 +388,12 @@ mutants! {
     LaggingMasterUnready: "a serving master is ready, however far its own disk lags", "design";
     WaitForCatchUpUntold: "the status says when commits wait for a node that catches up", "packmaster 0.8.0";
     BriefLagUnready: "a slave stays ready for some seconds after it has ceased to be current", "design";
+    // Slow transfers.
+    TransferCountsAsWait: "the time that data is on a proxy's link does not count against its node", "packmaster 0.8.0";
+    RelayedUploadNotReported: "the master reports that a commit is arriving from a slave", "packmaster 0.8.0";
+    StoringNotReported: "the master reports that a commit is on its way to the voters' disks", "packmaster 0.8.0";
+    SentThroughEachNode: "a proxy that has changed its node asks before it repeats a large commit", "packmaster 0.8.0";
+    WaitMaxEndsTransfer: "`wait_max` counts from the last progress of a transfer", "packmaster 0.8.0";
     // Wrong bases.
     BaseUnchecked: "a base is checked against the records that it was built from", "packmaster 0.7.0";
     WrongBuilderStays: "a master that finds its own base wrong hands over, and the pack goes on", "design";

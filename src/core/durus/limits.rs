@@ -43,8 +43,8 @@ macro_rules! client_limits {
         /// Average number of bytes per second that a client must send during this time while it is inside a command. 0:
         /// one byte is enough.
         command_bytes_per_s_min: u64 = Bytes "1 KiB", 0..=u64::MAX;
-        /// How long a command waits while there is no master with a majority. Then its client is disconnected, and does
-        /// not learn whether its commit was stored.
+        /// How long a command waits while there is no master with a majority, or while its data makes no progress. Then
+        /// its client is disconnected, and does not learn whether its commit was stored.
         wait_max_ms as wait_max: u64 = Time "60s", 10..=365 * 86_400_000;
     }
     flags {

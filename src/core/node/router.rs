@@ -15,7 +15,7 @@ use packmaster_proto::admin::AdminRequest;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::control::Beat;
 use packmaster_proto::control::peer_message::Kind;
-use packmaster_proto::control::{PeerMessage, Seen};
+use packmaster_proto::control::{Lane, PeerMessage, Seen};
 use packmaster_proto::proxy::{LinkMessage, link_message};
 use serde::{Deserialize, Serialize};
 
@@ -571,6 +571,12 @@ impl Core {
         let outcome = match kind {
             Kind::Raft(message) => consensus::on_raft_message(from, message, cx),
             Kind::Beat(beat) => heartbeats::on_heartbeat(from, *beat, cx),
+            Kind::Keepalive(part)
+                if part.is_partial && matches!(part.lane(), Lane::Live | Lane::Requests) =>
+            {
+                self.with_open_master(|master, cx| master.on_part_of_request(from, cx));
+                Ok(())
+            }
             Kind::Pulse(_) | Kind::Keepalive(_) => Ok(()),
             Kind::FenceRequest(request) => self.role.on_fence_request(from, request, cx),
             Kind::FenceReport(report) => voter::on_fence_report(from, report, cx),
@@ -582,7 +588,16 @@ impl Core {
                 self.admin.on_admin_forward(from, forward, &own, &mut self.cx)
             }
             Kind::AdminForwardReply(reply) => self.admin.on_admin_forward_reply(reply, cx),
-            Kind::Append(append) => self.role.on_append(from, append, cx),
+            Kind::Append(append) => {
+                let piece_bytes =
+                    |cx: &Context| cx.file.incoming_progress().map(|(_, bytes)| bytes);
+                let before = piece_bytes(cx);
+                let outcome = self.role.on_append(from, append, cx);
+                if piece_bytes(cx) > before {
+                    self.clients.on_piece_of_transaction(cx);
+                }
+                outcome
+            }
             Kind::AppendReply(reply) => {
                 let master = self.role.as_master_mut();
                 master.map_or(Ok(()), |master| master.on_append_reply(from, reply, cx))

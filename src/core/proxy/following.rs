@@ -8,6 +8,7 @@ use packmaster_proto::{proxy as pb, replication};
 use super::cache::FeedPosition;
 use super::nodes::{ChosenNode, OutstandingProxyRequests};
 use super::{Proxy, ProxyLifecycle, ProxyRegistration, confirm};
+use crate::durus::progress::Moving;
 use crate::durus::{BLOCK_SESSION_ID, CloseReason, MasterAnswer, RequestToMaster};
 use crate::failover::watch::WatchAction;
 use crate::node::Action;
@@ -28,6 +29,8 @@ enum LinkError {
     Silent,
     #[error("the proxy does not need this node any more")]
     Unwanted,
+    #[error("the proxy has left this node during an upload")]
+    LeftDuringUpload,
 }
 
 impl Proxy {
@@ -39,7 +42,9 @@ impl Proxy {
         let is_followed = self.nodes.followed_link() == Some(link);
         match message.kind {
             Some(Kind::Pong(pong)) => {
-                self.nodes.on_pong(link, pong, self.now);
+                if self.nodes.on_pong(link, pong, self.now) {
+                    self.enrollment.sessions.on_transfer_progress(Moving::Link, self.now);
+                }
                 if self.nodes.wants_activity_statistics() {
                     self.enrollment.sessions.start_counting_activity();
                 }
@@ -53,13 +58,20 @@ impl Proxy {
                     self.on_master_reply(answer);
                 }
             }
-            None if is_followed => self.nodes.awaited_answers.on_partial_message(),
+            None if is_followed => self.on_followed_node_data(true),
             Some(kind) if is_followed && message.incarnation == self.incarnation => {
+                self.on_followed_node_data(matches!(kind, Kind::Piece(_)));
                 if let Err(why) = self.on_followed_node_message(kind) {
                     self.close_link(link, &why);
                 }
             }
             _ => {}
+        }
+    }
+
+    fn on_followed_node_data(&mut self, is_part: bool) {
+        if self.nodes.on_followed_node_data(is_part, self.now) {
+            self.enrollment.sessions.on_transfer_progress(Moving::Link, self.now);
         }
     }
 
@@ -74,6 +86,7 @@ impl Proxy {
                     return Err(LinkError::Unexpected);
                 }
                 self.nodes.awaited_answers.on_loaded();
+                self.enrollment.sessions.on_transfer_progress(Moving::Record, self.now);
             }
             Kind::RegisterReply(reply) if self.rollback_probe.is_some() => {
                 self.on_epoch_reset_probe_reply(&reply)
@@ -85,6 +98,8 @@ impl Proxy {
                 if reply.id == 0 || reply.answer == MasterAnswer::StillWaiting {
                     self.nodes.awaited_answers.on_request_held_by_master();
                 }
+                let ProxyRegistration { requests, sessions, .. } = &mut self.enrollment;
+                requests.note_progress(&reply, sessions, self.now);
                 self.on_master_reply(reply);
             }
             _ => return Err(LinkError::Unexpected),
@@ -176,7 +191,7 @@ impl Proxy {
         }
         let oldest_seq = self.enrollment.sessions.oldest_snapshot_seq(self.now);
         self.nodes.set_snapshots(oldest_seq.zip(self.snapshot_age_limit_ms));
-        if let Some(ChosenNode { name, why, lacks_snapshot }) =
+        if let Some(ChosenNode { name, why, lacks_snapshot, link_with_upload }) =
             self.nodes.choose_node_to_follow(self.now)
         {
             slog::info!(self.setup.log, "following a node";
@@ -185,6 +200,9 @@ impl Proxy {
                 self.enrollment.sessions.on_node_lacks_snapshots(self.now);
             }
             self.restart_following();
+            if let Some(link) = link_with_upload {
+                self.close_link(link, &LinkError::LeftDuringUpload);
+            }
         }
     }
 
@@ -249,6 +267,7 @@ impl Proxy {
         }
         let Some(epoch) = self.nodes.epoch() else { return };
         let ProxyRegistration { id, requests, sessions, .. } = &mut self.enrollment;
+        requests.set_received_until_us(self.nodes.received_until_us());
         if !requests.is_registered(epoch) {
             if requests.take_registration_due(epoch, sessions, self.now) {
                 self.send(link, Kind::Register(self.build_register_message(epoch)));

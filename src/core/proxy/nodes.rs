@@ -9,6 +9,8 @@
 //! waits until that snapshot has ended, and at most for the time of `snapshot_reads`. A proxy that must leave its node
 //! prefers one that can read the snapshot.
 
+mod awaited;
+mod flow;
 mod members;
 mod voters;
 mod watch;
@@ -17,30 +19,30 @@ use bytes::Bytes;
 use packmaster_proto::control::MemoryLimit;
 use packmaster_proto::proxy::{Member, NodeState, Pong};
 
+use self::awaited::AwaitedAnswerTimes;
+pub use self::awaited::OutstandingProxyRequests;
+use self::flow::{LinkFlow, Transfer};
 pub use self::voters::KnownVoters;
 use self::watch::FollowedNodeWatchdog;
 use super::status::{FORMER_VOTERS_STATE, OTHER_CLUSTER_STATE, READY_STATE};
 use super::{NO_MAJORITY, NodeStatus};
 use crate::delays::{
-    LINK_SILENT_MS, NODE_AVOIDED_MS, NODE_BETTER_MS, NODE_SILENT_MS, NODE_STUCK_MS, NODE_UNFIT_MS,
-    OLDER_EPOCH_MS, PROXY_PREFERS_MASTER_MS,
+    LINK_SILENT_MS, NODE_AVOIDED_MS, NODE_BETTER_MS, NODE_SILENT_MS, NODE_UNFIT_MS, OLDER_EPOCH_MS,
+    PROXY_PREFERS_MASTER_MS,
 };
 use crate::failover::watch::WatchAction;
 use crate::types::{Epoch, LinkId, Now, Seq};
 
 /// A node is near if its round trip takes at most twice the shortest one plus this, in microseconds.
 const NEAR_US: u64 = 500;
-/// A node gets more time while it has to move commits: a millisecond for this many bytes.
-const COMMIT_BYTES_PER_EXTRA_MS: u64 = 20 << 10;
 /// With so many bytes of pending commits, a preference moves no proxy. They would be sent again, and wait for room
 /// again.
 const COMMIT_BYTES_THAT_STAY: u64 = 1 << 20;
-/// The time limits double with each change of the node that does not help, at most this many times.
-const STUCK_TIMEOUT_DOUBLINGS_MAX: u32 = 6;
+/// The limit for silence doubles with each change of the node that does not help, at most this many times.
 const SILENT_TIMEOUT_DOUBLINGS_MAX: u32 = 2;
-/// A proxy is not ready if it has waited this long for data from any node, plus a millisecond for each KiB of pending
-/// commits.
-const NO_DATA_TIMEOUT_MS: u64 = 5000;
+/// A transfer fills the buffers on its path, and a lost packet is then repeated only after a few times their delay.
+const QUEUEING_FACTOR: u64 = 3;
+const QUEUEING_MS_MAX: u64 = 2000;
 /// A longer time that a node reports for a commit is not believed.
 const REPORTED_COMMIT_MS_MAX: u64 = 15_000;
 
@@ -71,7 +73,7 @@ pub struct NodeSelector {
     /// Since when another node is better, and for how many milliseconds that must last.
     pending_switch_timer: Option<(Now, u64)>,
     has_long_commits: bool,
-    /// `pending_switch_timer` is for a mere preference, which waits for the long commits.
+    /// `pending_switch_timer` is for a mere preference, which waits for long commits and other transfers.
     is_switch_deferred: bool,
     last_commit_time: Option<Now>,
     /// The oldest snapshot of a session, and for how many milliseconds a snapshot can be read.
@@ -98,9 +100,10 @@ struct KnownNode {
 struct NodeConnection {
     id: LinkId,
     is_local: bool,
+    /// When the node's core has last sent something, and when its process has.
     last_heard_time: Now,
-    /// None before the first answer.
-    round_trip_us: Option<u64>,
+    last_sign_of_life: Now,
+    flow: LinkFlow,
 }
 
 /// How suitable a node is to be followed. The variants are ordered from best to worst.
@@ -135,103 +138,6 @@ impl NodeSuitability {
     }
 }
 
-/// What the proxy waits for.
-pub struct OutstandingProxyRequests {
-    pub is_registered: bool,
-    /// The ids of the oldest request and the oldest load.
-    pub oldest_request_and_load_ids: [Option<u64>; 2],
-    /// The oldest request is a commit that the feed has brought. With durability `all` it may wait for a voter.
-    pub is_oldest_commit_stored: bool,
-    pub pending_commit_bytes: u64,
-    pub feed_seq: Seq,
-}
-
-/// Since when the followed node owes an answer of the master, a record, or a transaction that another node has.
-#[derive(Default)]
-pub struct AwaitedAnswerTimes {
-    answer_awaited_since: Option<Now>,
-    record_awaited_since: Option<Now>,
-    awaited_feed_seq_since: Option<(Seq, Now)>,
-    oldest_request_and_load_ids: [Option<u64>; 2],
-    /// Changes of the node since the oldest request or load was answered.
-    fruitless_switch_count: u32,
-    large_commit_allowance_ms: u64,
-    /// The time that the cluster's slow disks and links may add to an answer, as its nodes report it.
-    slow_cluster_extra_ms: u64,
-    /// Since when the oldest request, the oldest load and the feed have not advanced, through whichever node.
-    no_progress_since: [Option<(u64, Now)>; 3],
-    is_data_overdue: bool,
-}
-
-impl AwaitedAnswerTimes {
-    pub fn on_answer(&mut self) {
-        self.answer_awaited_since = None;
-    }
-
-    /// The master has a request and lets it wait, usually for a turn. So the way to the master is open.
-    pub fn on_request_held_by_master(&mut self) {
-        self.no_progress_since[0] = None;
-    }
-
-    pub fn on_loaded(&mut self) {
-        self.record_awaited_since = None;
-        self.no_progress_since[1] = None;
-    }
-
-    /// A part of a long message has arrived, and everything else waits behind it.
-    pub fn on_partial_message(&mut self) {
-        self.reset_timers();
-        self.no_progress_since = Default::default();
-    }
-
-    /// Whether nodes answer pings, but the data that clients wait for does not arrive.
-    pub fn is_data_overdue(&self) -> bool {
-        self.is_data_overdue
-    }
-
-    fn update_data_overdue(&mut self, pending: &OutstandingProxyRequests, newest: Seq, now: Now) {
-        let [request, load] = pending.oldest_request_and_load_ids;
-        let request = if pending.is_oldest_commit_stored { None } else { request };
-        let awaited = [request, load, (pending.feed_seq < newest).then_some(pending.feed_seq.0)];
-        for (unchanged, awaited) in self.no_progress_since.iter_mut().zip(awaited) {
-            *unchanged = awaited
-                .map(|id| unchanged.filter(|(before, _)| *before == id).unwrap_or((id, now)));
-        }
-        let limit_ms =
-            NO_DATA_TIMEOUT_MS + (pending.pending_commit_bytes >> 10) + self.slow_cluster_extra_ms;
-        let mut waits = self.no_progress_since.iter().flatten();
-        self.is_data_overdue = waits.any(|(_, since)| now.since_ms(*since) >= limit_ms);
-    }
-
-    pub fn reset_timers(&mut self) {
-        self.answer_awaited_since = None;
-        self.record_awaited_since = None;
-        self.awaited_feed_seq_since = None;
-    }
-
-    fn is_stuck(&mut self, pending: &OutstandingProxyRequests, newest: Seq, now: Now) -> bool {
-        let oldest = pending.oldest_request_and_load_ids;
-        let before = std::mem::replace(&mut self.oldest_request_and_load_ids, oldest);
-        if before.iter().zip(oldest).all(|(before, now)| now.is_none() || *before != now) {
-            self.fruitless_switch_count = 0;
-        }
-        self.large_commit_allowance_ms = pending.pending_commit_bytes / COMMIT_BYTES_PER_EXTRA_MS;
-        let [request, load] = oldest;
-        let awaits_answer = request.is_some() || !pending.is_registered;
-        self.answer_awaited_since = awaits_answer.then(|| self.answer_awaited_since.unwrap_or(now));
-        self.record_awaited_since =
-            load.is_some().then(|| self.record_awaited_since.unwrap_or(now));
-        let mut owed = [self.awaited_feed_seq_since, Some((newest, now))].into_iter().flatten();
-        self.awaited_feed_seq_since = owed.find(|(seq, _)| *seq > pending.feed_seq);
-        let limit_ms =
-            (NODE_STUCK_MS + self.large_commit_allowance_ms + self.slow_cluster_extra_ms)
-                << self.fruitless_switch_count.min(STUCK_TIMEOUT_DOUBLINGS_MAX);
-        let feed_awaited_since = self.awaited_feed_seq_since.map(|(_, since)| since);
-        let waits = [self.answer_awaited_since, self.record_awaited_since, feed_awaited_since];
-        waits.into_iter().flatten().any(|since| now.since_ms(since) >= limit_ms)
-    }
-}
-
 /// A voter that can be asked to confirm a sync.
 pub struct ConfirmCandidate {
     pub link: LinkId,
@@ -244,6 +150,8 @@ pub struct ChosenNode {
     pub name: String,
     pub why: String,
     pub lacks_snapshot: bool,
+    /// The link to the former node, if it still carries a long commit that is of no use now.
+    pub link_with_upload: Option<LinkId>,
 }
 
 impl KnownNode {
@@ -252,7 +160,7 @@ impl KnownNode {
     }
 
     fn round_trip_us(&self) -> Option<u64> {
-        self.link.as_ref()?.round_trip_us
+        self.link.as_ref()?.flow.round_trip_us()
     }
 }
 
@@ -298,8 +206,14 @@ impl NodeSelector {
         let node =
             self.known_nodes.iter_mut().find(|node| node.address == address && node.link.is_none());
         let Some(node) = node else { return false };
-        node.link =
-            Some(NodeConnection { id, is_local, last_heard_time: now, round_trip_us: None });
+        let flow = LinkFlow::new(now);
+        node.link = Some(NodeConnection {
+            id,
+            is_local,
+            last_heard_time: now,
+            last_sign_of_life: now,
+            flow,
+        });
         node.reported_members.clear();
         true
     }
@@ -315,30 +229,72 @@ impl NodeSelector {
     /// updated.
     pub fn on_keepalive(&mut self, link: LinkId, now: Now) {
         self.watchdog.on_sign_of_life(link, now);
+        if let Some(link) = self.connection_mut(link) {
+            link.last_sign_of_life = now;
+        }
     }
 
     pub fn on_message_received(&mut self, link: LinkId, now: Now) {
-        self.watchdog.on_sign_of_life(link, now);
-        if let Some(KnownNode { link: Some(link), .. }) = self.node_of_link_mut(link) {
+        self.on_keepalive(link, now);
+        if let Some(link) = self.connection_mut(link) {
             link.last_heard_time = now;
         }
     }
 
-    pub fn on_pong(&mut self, link: LinkId, mut new: Pong, now: Now) {
+    /// Returns whether the pong shows that a backlog on the followed link moves.
+    pub fn on_pong(&mut self, link: LinkId, mut new: Pong, now: Now) -> bool {
         if new.sent_us > 0 {
             self.watchdog.on_pong(link, now.mono_us.saturating_sub(new.sent_us) / 1000, now);
         }
-        let Some(node) = self.node_of_link_mut(link) else { return };
-        let Some(link) = &mut node.link else { return };
+        let is_followed = self.followed_link() == Some(link);
+        let Some(node) = self.node_of_link_mut(link) else { return false };
+        let Some(open) = &mut node.link else { return false };
         if !new.members.is_empty() {
             node.reported_members = std::mem::take(&mut new.members);
         }
-        if new.sent_us > 0 {
-            // The estimate of the round trip rises only slowly, so that a busy node is not taken for a distant one.
-            let most = link.round_trip_us.map_or(u64::MAX, |last_us| last_us + last_us / 16 + 1);
-            link.round_trip_us = Some(now.mono_us.saturating_sub(new.sent_us).min(most));
+        let echo = (new.sent_us > 0).then(|| open.flow.on_ping_answered(new.sent_us, now));
+        let is_uploading = flow::reports_upload(&new, &node.last_pong);
+        if is_uploading {
+            open.flow.on_part(Transfer::ToNode, now);
         }
         node.last_pong = new;
+        if let Some(interval) = echo.filter(|_| is_followed) {
+            self.awaited_answers.on_echo(interval, now);
+        }
+        is_followed && is_uploading && self.note_moving_backlog(now)
+    }
+
+    /// A message of the followed node has arrived, or a part of one. Returns whether a backlog on its link moves.
+    pub fn on_followed_node_data(&mut self, is_part: bool, now: Now) -> bool {
+        let link = self.followed_index.and_then(|at| self.known_nodes[at].link.as_mut());
+        match link {
+            Some(link) if is_part => link.flow.on_part(Transfer::ToProxy, now),
+            Some(link) => link.flow.on_answer(now),
+            None => {}
+        }
+        self.note_moving_backlog(now)
+    }
+
+    fn note_moving_backlog(&mut self, now: Now) -> bool {
+        let has_backlog = self.followed_flow().is_some_and(|flow| flow.has_backlog(now));
+        let is_moving = has_backlog && self.is_followed_node_usable(now);
+        if is_moving {
+            self.awaited_answers.on_backlog_moved();
+        }
+        is_moving
+    }
+
+    /// The followed node has received all that was sent before this time, in microseconds of the monotonic clock.
+    pub fn received_until_us(&self) -> u64 {
+        self.followed_flow().map_or(0, LinkFlow::received_until_us)
+    }
+
+    fn followed_flow(&self) -> Option<&LinkFlow> {
+        Some(&self.followed_node()?.link.as_ref()?.flow)
+    }
+
+    fn connection_mut(&mut self, link: LinkId) -> Option<&mut NodeConnection> {
+        self.node_of_link_mut(link)?.link.as_mut()
     }
 
     fn node_of_link_mut(&mut self, link: LinkId) -> Option<&mut KnownNode> {
@@ -379,7 +335,7 @@ impl NodeSelector {
         let candidate = |node: &KnownNode| {
             let link = node.link.as_ref()?;
             let state = node.state();
-            let round_trip_us = link.round_trip_us?;
+            let round_trip_us = link.flow.round_trip_us()?;
             let confirms = state.confirms && state.epoch == epoch.0;
             confirms.then_some(ConfirmCandidate { link: link.id, state, round_trip_us })
         };
@@ -425,20 +381,16 @@ impl NodeSelector {
     }
 
     fn suitability(&self, node: &KnownNode, now: Now) -> NodeSuitability {
-        let Some(link) = node.link.as_ref().filter(|link| link.round_trip_us.is_some()) else {
+        let Some(link) = node.link.as_ref().filter(|_| node.round_trip_us().is_some()) else {
             return NodeSuitability::NotConnected;
         };
-        let silent_ms = (NODE_SILENT_MS
-            << self.awaited_answers.fruitless_switch_count.min(SILENT_TIMEOUT_DOUBLINGS_MAX))
-            + self.awaited_answers.large_commit_allowance_ms;
         let origin = &node.last_pong.origin;
         let is_other_cluster =
             !self.origin.is_empty() && !origin.is_empty() && *origin != self.origin;
-        let unheard_ms = now.since_ms(link.last_heard_time).max(node.last_pong.unheard_ms);
         match node.state() {
             _ if is_other_cluster => NodeSuitability::OtherCluster,
             _ if self.has_former_voters(node) => NodeSuitability::FormerVoters,
-            _ if unheard_ms >= silent_ms => NodeSuitability::Silent,
+            _ if self.is_silent(link, &node.last_pong, now) => NodeSuitability::Silent,
             _ if self.watchdog.is_overdue(link.id) => NodeSuitability::Silent,
             state if !state.serves => NodeSuitability::NotServing,
             state if !state.hears_master || state.epoch < self.newest_epoch.0 => {
@@ -450,6 +402,27 @@ impl NodeSelector {
             state if state.drained => NodeSuitability::Drained,
             _ => NodeSuitability::Fit,
         }
+    }
+
+    /// Whether nothing has arrived for too long at one of the two ends of the link.
+    fn is_silent(&self, link: &NodeConnection, pong: &Pong, now: Now) -> bool {
+        let AwaitedAnswerTimes { fruitless_switch_count, long_step_ms, .. } = self.awaited_answers;
+        let limit_ms = NODE_SILENT_MS << fruitless_switch_count.min(SILENT_TIMEOUT_DOUBLINGS_MAX);
+        let core_silent_ms = now.since_ms(link.last_heard_time);
+        let Some(transfer) = link.flow.transfer() else {
+            return core_silent_ms.max(pong.unheard_ms) >= limit_ms + long_step_ms;
+        };
+        // The other links share the path, but not this link's own queue.
+        let others =
+            self.known_nodes.iter().flat_map(|node| &node.link).filter(|other| other.id != link.id);
+        let queueing_ms = others.filter_map(|other| other.flow.queueing_ms()).min().unwrap_or(0);
+        let limit_ms = limit_ms + QUEUEING_FACTOR * queueing_ms.min(QUEUEING_MS_MAX);
+        // A full link loses packets, and its receiver gets nothing until they are repeated.
+        let receiver_limit_ms = limit_ms + NODE_SILENT_MS;
+        let own_limit_ms = if transfer == Transfer::ToProxy { receiver_limit_ms } else { limit_ms };
+        pong.unheard_ms >= receiver_limit_ms
+            || core_silent_ms >= own_limit_ms + long_step_ms
+            || pong.sends_busy && now.since_ms(link.last_sign_of_life) >= own_limit_ms
     }
 
     /// Avoids the followed node if it gets nothing done although it seems to work.
@@ -487,6 +460,8 @@ impl NodeSelector {
         // If the last change of the node has not helped, the quick check is off, and only the longer timeouts apply.
         let is_urgent = clients_wait && self.awaited_answers.fruitless_switch_count == 0;
         let watched = if sends_busy { self.followed_link() } else { None };
+        // During a transfer, probes or their answers wait behind it.
+        let is_urgent = is_urgent && self.followed_flow().and_then(LinkFlow::transfer).is_none();
         self.watchdog.poll_followed_node(watched, is_urgent, now)
     }
 
@@ -558,13 +533,17 @@ impl NodeSelector {
         self.pending_switch_timer = wait_ms.map(|ms| {
             self.pending_switch_timer.filter(|(_, before)| *before == ms).unwrap_or((now, ms))
         });
-        self.is_switch_deferred = may_stay && self.has_long_commits;
+        let has_backlog = self.followed_flow().is_some_and(|flow| flow.has_backlog(now));
+        self.is_switch_deferred = may_stay && (self.has_long_commits || has_backlog);
         self.pending_switch_timer
             .take_if(|(since, ms)| now.since_ms(*since) >= *ms && !self.is_switch_deferred)?;
         Some(self.switch_to_node(best, now))
     }
 
     fn switch_to_node(&mut self, at: usize, now: Now) -> ChosenNode {
+        let is_uploading = self.has_long_commits
+            && self.followed_flow().and_then(LinkFlow::transfer) == Some(Transfer::ToNode);
+        let link_with_upload = self.followed_link().filter(|_| is_uploading);
         let before = self.followed_index.replace(at).map(|old| &self.known_nodes[old]);
         let before = before.map(|node| (&node.last_pong.name, self.suitability(node, now)));
         let why = match before {
@@ -580,7 +559,12 @@ impl NodeSelector {
         self.awaited_answers.reset_timers();
         self.node_switch_count += 1;
         let lacks_snapshot = self.lacks_snapshot_for_ms(at).is_some();
-        ChosenNode { name: self.known_nodes[at].last_pong.name.clone(), why, lacks_snapshot }
+        ChosenNode {
+            name: self.known_nodes[at].last_pong.name.clone(),
+            why,
+            lacks_snapshot,
+            link_with_upload,
+        }
     }
 
     pub fn node_statuses(&self, now: Now) -> Vec<NodeStatus> {

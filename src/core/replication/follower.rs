@@ -114,6 +114,8 @@ pub struct FollowerProgress {
     /// When the slave last acknowledged something, or sending resumed.
     last_progress_at: Now,
     transfer_counter: TransferredBytesCounter,
+    /// When `transfer_counter` has last grown.
+    last_received_at: Option<Now>,
 }
 
 impl FollowerProgress {
@@ -133,6 +135,7 @@ impl FollowerProgress {
             commit_notice_due_us: None,
             last_progress_at: now,
             transfer_counter: TransferredBytesCounter::default(),
+            last_received_at: None,
         }
     }
 
@@ -182,6 +185,12 @@ impl FollowerProgress {
 
     pub fn transferred_bytes(&self) -> u64 {
         self.transfer_counter.total_bytes()
+    }
+
+    /// Whether the slave has acknowledged new data so recently that the next acknowledgement is not late yet.
+    pub(crate) fn is_receiving(&self, now: Now) -> bool {
+        let limit_ms = STALL_MS + 2 * self.window.last_ack_delay_ms();
+        self.last_received_at.is_some_and(|at| now.since_ms(at) < limit_ms.min(STALL_MS_MAX))
     }
 
     /// What to send now, if anything. The master's file ends at `tip`, and `end_of` returns the end of a transaction.
@@ -327,7 +336,11 @@ impl FollowerProgress {
 
     pub fn on_ack(&mut self, ack: AppendAck, now: Now) {
         let position = ack.durable_tip.offset + ack.written_tip.offset + ack.partial_bytes;
+        let before = self.transferred_bytes();
         self.transfer_counter.record_position(position);
+        if self.transferred_bytes() > before {
+            self.last_received_at = Some(now);
+        }
         // Ignores a number that was never used.
         let number = if ack.last_append_number > self.number { 0 } else { ack.last_append_number };
         if ack.durable_tip.seq > self.acked_durable_tip.seq {

@@ -39,6 +39,14 @@ pub struct ReplyEnvelope {
     pub answer: MasterAnswer,
 }
 
+impl ReplyEnvelope {
+    /// Whether the master says that the receiver's commits make progress. No request has the id 0, so earlier versions
+    /// ignore such a reply, except that a proxy stays with its node.
+    pub(crate) fn is_progress_notice(&self) -> bool {
+        self.id == 0 && self.answer == MasterAnswer::StillWaiting
+    }
+}
+
 pub(crate) fn encode_request(request: RequestEnvelope) -> pb::ClientRequest {
     let RequestEnvelope { epoch, boot, incarnation, id, ask } = request;
     let ask = match ask {

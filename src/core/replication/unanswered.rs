@@ -3,6 +3,9 @@
 //! Nothing is sent to a master before it has confirmed the registration. Only the master to which a request was last
 //! sent can answer it.
 //!
+//! A request is repeated because it may be lost. One that is known to be on its way is not, since its copies would
+//! fill a slow link.
+//!
 //! A commit may be what makes its master fail, such as by using up the memory. So it is *abandoned* after a few such
 //! failures, or after one if its client has left. Its connection is closed, since the commit may be stored. That
 //! happens only when a later master serves: no copy can be appended any more, so the session's oids may be freed.
@@ -15,12 +18,17 @@ use packmaster_proto::replication::RegisterReply;
 use serde::{Deserialize, Serialize};
 
 use self::request::{Receiver, UnansweredRequest};
+use super::requests::ReplyEnvelope;
 use crate::delays::ASK_AGAIN_MS;
+use crate::durus::progress::Moving;
 use crate::durus::{BLOCK_SESSION_ID, MasterAnswer, RequestToMaster, SessionAction, Sessions};
 use crate::types::{Epoch, Now};
 
 /// A commit is abandoned when so many masters have failed after it was sent to them.
 const FAILED_MASTERS_MAX: u32 = 3;
+/// After a sign of progress, commits behind it count as on their way for this long. Longer than the interval of the
+/// master's notices.
+const PROGRESS_VALID_MS: u64 = ASK_AGAIN_MS * 3 / 2;
 
 /// The requests that the master has not answered yet, by id, and whether the master knows the sessions.
 #[derive(Default, Serialize, Deserialize)]
@@ -33,6 +41,10 @@ pub struct PendingMasterRequests {
     may_have_unsent: bool,
     /// The last request for a pack. One at a time is enough for all clients.
     last_pack_request_id: Option<u64>,
+    /// For a proxy: what it has sent from this time on is still on its link, in microseconds of the monotonic clock.
+    received_until_us: Option<u64>,
+    /// When the master has last shown progress with something that precedes all requests with a greater id.
+    last_progress: Option<(u64, Now)>,
 }
 
 impl PendingMasterRequests {
@@ -91,7 +103,7 @@ impl PendingMasterRequests {
         if self.last_registration_sent.is_none_or(|(to, _)| to < epoch) {
             sessions.on_new_master();
         }
-        let is_recent = |(to, at)| to == epoch && now.since_ms(at) < ASK_AGAIN_MS;
+        let is_recent = |(to, at)| to == epoch && !may_be_lost(at, self.received_until_us, now);
         let waits = self.last_registration_sent.is_some_and(is_recent);
         if !waits {
             self.last_registration_sent = Some((epoch, now));
@@ -151,6 +163,20 @@ impl PendingMasterRequests {
         self.open.values_mut().for_each(UnansweredRequest::mark_as_unsent);
     }
 
+    pub fn set_received_until_us(&mut self, sent_us: u64) {
+        self.received_until_us = Some(sent_us);
+    }
+
+    /// To be called for each reply of the master, whether it is awaited or not.
+    pub fn note_progress(&mut self, reply: &ReplyEnvelope, sessions: &mut Sessions, now: Now) {
+        if reply.is_progress_notice() {
+            sessions.on_transfer_progress(Moving::Commit, now);
+            self.last_progress = Some((reply.id, now));
+        } else if let MasterAnswer::Committed(_) | MasterAnswer::Conflict { .. } = reply.answer {
+            self.last_progress = Some((reply.id, now));
+        }
+    }
+
     pub fn set_may_have_unsent(&mut self) {
         self.may_have_unsent = true;
     }
@@ -178,11 +204,21 @@ impl PendingMasterRequests {
             memory_limit: sessions.cluster_memory_limit(),
         };
         let mut due = Vec::new();
+        let progress = self.last_progress.filter(|(_, at)| now.since_ms(*at) < PROGRESS_VALID_MS);
         self.open.retain(|id, open| {
             let is_due = match open.sent {
                 _ if postponed.contains(id) => false,
                 None => earlier_commits || !open.may_be_stored_before(epoch),
-                Some((to, at)) if to == epoch => now.since_ms(at) >= ASK_AGAIN_MS,
+                Some((to, at)) if to == epoch => {
+                    let is_late = may_be_lost(at, self.received_until_us, now);
+                    let is_queued = is_late
+                        && progress.is_some_and(|(ahead, _)| ahead < *id)
+                        && open.commit_bytes().is_some_and(|bytes| bytes <= again_bytes_max);
+                    if is_queued {
+                        open.sent = Some((to, now));
+                    }
+                    is_late && !is_queued
+                }
                 Some(_) => earlier_commits || !matches!(open.ask, RequestToMaster::Commit(_)),
             };
             if !is_due || !is_request_still_needed(*id, &open.ask, sessions) {
@@ -236,6 +272,11 @@ impl PendingMasterRequests {
         }
         None
     }
+}
+
+fn may_be_lost(sent: Now, received_until_us: Option<u64>, now: Now) -> bool {
+    now.since_ms(sent) >= ASK_AGAIN_MS
+        && received_until_us.is_none_or(|until_us| sent.mono_us < until_us)
 }
 
 /// Whether a request must still be sent. A request whose answer a session needs is dropped when the session no longer

@@ -604,7 +604,10 @@ impl World {
     }
 
     pub(super) fn close_link(&mut self, link: LinkId, reason: &str) {
-        assert!(reason.ends_with("is silent"), "violated LinkProtocol: {reason}");
+        assert!(
+            reason.ends_with("is silent") || reason.ends_with("during an upload"),
+            "violated LinkProtocol: {reason}"
+        );
         self.break_link(link, 3000);
     }
 

@@ -73,10 +73,12 @@ pub struct ConnectedProxies {
 struct ProxyConnection {
     peer_identity: String,
     last_heard: Now,
-    pong_due_us: u64,
+    last_pong_us: Option<u64>,
+    /// A long message has begun to arrive.
+    is_reading: bool,
     following_proxy: Option<FollowingProxy>,
     has_current_member_list: bool,
-    /// The proxy follows this node and would leave it after a short silence, so it gets pongs during long messages too.
+    /// The proxy follows this node and would leave it after a short silence, so it gets `Busy` during long steps.
     wants_pongs_while_busy: bool,
     /// The proxy's name, if it belongs to another cluster and reaches no node of that cluster.
     foreign_proxy_name: Option<String>,
@@ -89,7 +91,8 @@ impl ConnectedProxies {
         let opened = ProxyConnection {
             peer_identity,
             last_heard: cx.now,
-            pong_due_us: 0,
+            last_pong_us: None,
+            is_reading: false,
             following_proxy: None,
             has_current_member_list: false,
             wants_pongs_while_busy: false,
@@ -121,12 +124,9 @@ impl ConnectedProxies {
         let Some(link) = self.links.get_mut(&id) else { return Ok(()) };
         link.last_heard = cx.now;
         let state = self.state_at_last_poll.0;
+        link.is_reading = message.kind.is_none();
         let LinkMessage { incarnation, kind: Some(kind) } = message else {
-            if link.wants_pongs_while_busy
-                && cx.now.mono_us + PONG_EVERY_US >= link.pong_due_us + PONG_WHILE_READING_US
-            {
-                link.send_pong(id, 0, state, &self.data_members, cx);
-            }
+            self.next_poll_us = self.next_poll_us.min(link.pong_due_us());
             return Ok(());
         };
         match (kind, &mut link.following_proxy) {
@@ -281,13 +281,14 @@ impl ConnectedProxies {
                     .push(Action::LinkClose { link: *id, reason: "the proxy is silent".into() });
                 return false;
             }
-            if state != before.0 || have_members_changed || cx.now.mono_us >= link.pong_due_us {
+            if state != before.0 || have_members_changed || cx.now.mono_us >= link.pong_due_us() {
                 link.send_pong(*id, 0, state, &self.data_members, cx);
             }
             let verified = &mut self.verified_proxies;
             let reads = &mut self.disk_read_count;
             let has_more = link.serve_follower(state, verified, self.flip.as_ref(), reads, cx);
-            self.next_poll_us = self.next_poll_us.min(if has_more { 0 } else { link.pong_due_us });
+            self.next_poll_us =
+                self.next_poll_us.min(if has_more { 0 } else { link.pong_due_us() });
             true
         });
     }
@@ -395,6 +396,11 @@ fn master_lacks_majority(cx: &Context) -> bool {
 }
 
 impl ProxyConnection {
+    fn pong_due_us(&self) -> u64 {
+        let every_us = if self.is_reading { PONG_WHILE_READING_US } else { PONG_EVERY_US };
+        self.last_pong_us.map_or(0, |last_us| last_us + every_us)
+    }
+
     fn send_pong(
         &mut self,
         id: LinkId,
@@ -403,7 +409,7 @@ impl ProxyConnection {
         members: &[Member],
         cx: &mut Context,
     ) {
-        self.pong_due_us = cx.now.mono_us + PONG_EVERY_US;
+        self.last_pong_us = Some(cx.now.mono_us);
         let knows_members = std::mem::replace(&mut self.has_current_member_list, true);
         let pong = Pong {
             sent_us,

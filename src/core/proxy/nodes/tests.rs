@@ -1,5 +1,6 @@
 use packmaster_proto::proxy::RaftVoters;
 
+use super::awaited::NO_DATA_TIMEOUT_MS;
 use super::*;
 
 mod former_voters;

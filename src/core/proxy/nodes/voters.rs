@@ -82,7 +82,8 @@ impl KnownVoters {
 impl KnownNode {
     fn has_master(&self, now: Now) -> bool {
         let is_heard = self.link.as_ref().is_some_and(|link| {
-            link.round_trip_us.is_some() && now.since_ms(link.last_heard_time) < NODE_SILENT_MS
+            link.flow.round_trip_us().is_some()
+                && now.since_ms(link.last_heard_time) < NODE_SILENT_MS
         });
         is_heard && self.state().hears_master
     }

@@ -57,7 +57,8 @@ impl UnansweredRequest {
     ///
     /// A long commit is not repeated. Instead the master is asked whether it has arrived. The master reads that
     /// question after the last copy, so if it does not have the commit by then, it will not get it. A new epoch is no
-    /// exception: its master is often the same node, and a copy for each epoch would queue on the connection.
+    /// exception: its master is often the same node, and a copy for each epoch would queue on the connection. Nor is
+    /// a proxy's change of its node.
     ///
     /// Under a memory limit, the question also *announces* the first copy. The master answers when it has room.
     pub fn prepare_to_send(&mut self, to: &Receiver<'_>, now: Now) -> RequestToMaster {
@@ -65,9 +66,15 @@ impl UnansweredRequest {
         let RequestToMaster::Commit(commit) = &self.ask else { return self.ask.clone() };
         let bytes = commit.bytes();
         let is_long = bytes > to.again_bytes_max;
-        let is_repeated =
-            before.is_some_and(|(epoch, _)| epoch == to.epoch || !mutant!(SentInEachEpoch));
         let is_invited = self.invited_in.take() == Some(to.epoch);
+        let is_repeated = match before {
+            Some((epoch, _)) => epoch == to.epoch || !mutant!(SentInEachEpoch),
+            None => {
+                !is_invited
+                    && self.records_sent_in == Some(to.epoch)
+                    && !mutant!(SentThroughEachNode)
+            }
+        };
         let needs_room = to.memory_limit.is_some_and(|limit| memory::needs_room(limit, bytes));
         self.is_outcome_query_sent = is_long && (is_repeated || (needs_room && !is_invited));
         if !(is_long && is_repeated) {

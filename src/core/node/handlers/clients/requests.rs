@@ -235,6 +235,11 @@ impl DurusClientHandler {
         }
     }
 
+    /// A long transaction is arriving. It may be the commit of a session, which is answered only when it is here.
+    pub fn on_piece_of_transaction(&mut self, cx: &Context) {
+        self.sessions.on_transfer_progress(durus::progress::Moving::Commit, cx.now);
+    }
+
     /// Called when an epoch start was applied. Commits of earlier epochs that were not found may be sent again now.
     pub fn on_epoch_start_applied(&mut self) {
         self.master_requests.set_may_have_unsent();
@@ -399,6 +404,7 @@ impl DurusClientHandler {
 
     /// Handles the master's answer to a request. Late and implausible answers are ignored, and the request is repeated.
     pub fn on_master_reply(&mut self, from: NodeId, reply: ReplyEnvelope, cx: &mut Context) {
+        self.master_requests.note_progress(&reply, &mut self.sessions, cx.now);
         let ReplyEnvelope { epoch, boot, id, answer } = reply;
         if boot != cx.setup.boot
             || !self.master_requests.is_answer_awaited(epoch, id)

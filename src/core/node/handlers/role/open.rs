@@ -15,6 +15,7 @@ mod handover;
 mod held;
 mod large_commits;
 mod oids;
+mod progress;
 mod register;
 
 use packmaster_proto::control::command::Kind as CommandKind;

@@ -122,7 +122,9 @@ impl OpenMaster {
                 return;
             }
             CommitVerdict::Accept => return self.append_commit(asker, commit, builder, cx),
-            CommitVerdict::InFlight(seq) => return self.answers.await_transaction(seq, asker),
+            CommitVerdict::InFlight(seq) => {
+                return self.on_appended_commit_repeated(seq, asker, cx);
+            }
             CommitVerdict::AlreadyCommitted(seq) => MasterAnswer::Committed(seq),
             CommitVerdict::SendTouched => MasterAnswer::SendTouched,
             CommitVerdict::Conflict { why, dead, changed_by } => {
@@ -197,7 +199,7 @@ impl OpenMaster {
             Some(seq) if seq <= acknowledged || mutant!(AgainIsTold) => {
                 send_answer(asker, MasterAnswer::Committed(seq), cx);
             }
-            Some(seq) => self.answers.await_transaction(seq, asker),
+            Some(seq) => self.on_appended_commit_repeated(seq, asker, cx),
             None if self.is_commit_held(&asker) => self.held.answer_still_held(asker, cx),
             // The commit did not arrive, or was in conflict. The master decides when it has the whole commit again.
             None => self.announced.on_missing_commit(asker, id, copy, announced, cx),

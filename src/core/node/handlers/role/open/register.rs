@@ -38,6 +38,16 @@ impl Registrations {
         self.0.get(&asker.session_host()).is_some_and(|known| known.is_sender_of(asker))
     }
 
+    /// This node's sessions and the proxies that follow it, each without a request.
+    pub(super) fn senders_through(&self, node: NodeId) -> impl Iterator<Item = RequestKey> {
+        self.0.values().filter(move |known| known.via_node == node).map(|known| RequestKey {
+            reply_node: known.via_node,
+            boot: known.boot,
+            proxy_incarnation: known.incarnation,
+            request_id: 0,
+        })
+    }
+
     /// The node that this incarnation of a proxy follows. None if the incarnation has not registered.
     pub fn node_of_proxy(&self, proxy: BootId, incarnation: u64) -> Option<NodeId> {
         let known = self.0.get(&SessionHost::Proxy(proxy))?;

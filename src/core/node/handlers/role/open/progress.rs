@@ -1,0 +1,54 @@
+//! Tells nodes and proxies that their commits make progress, so that none of their time limits needs to assume a speed.
+//!
+//! Only the master sees that a long commit is still arriving from a slave, or is on its way to the voters' disks.
+
+use super::OpenMaster;
+use super::asker::{RequestKey, send_answer};
+use crate::durus::MasterAnswer;
+use crate::node::state::{Context, local_file};
+use crate::types::{NodeId, Seq};
+
+impl OpenMaster {
+    /// A part of a long request has arrived from this node. It may be from any of the proxies that follow the node, and
+    /// the commits of all others may wait behind it.
+    pub fn on_part_of_request(&self, from: NodeId, cx: &mut Context) {
+        if !mutant!(RelayedUploadNotReported) {
+            self.registered.senders_through(from).for_each(|sender| send_notice(sender, cx));
+        }
+    }
+
+    /// Handles the repeated request for a commit that is appended as `seq`, and not acknowledged yet.
+    pub(super) fn on_appended_commit_repeated(
+        &mut self,
+        seq: Seq,
+        asker: RequestKey,
+        cx: &mut Context,
+    ) {
+        self.answers.await_transaction(seq, asker);
+        let is_storing =
+            self.replicator.acks().voters_lacking(seq).any(|voter| self.is_storing(voter, cx));
+        if is_storing && !mutant!(StoringNotReported) {
+            send_notice(asker, cx);
+        }
+    }
+
+    /// Whether transactions are reaching this voter, or its disk is writing them and is not stuck.
+    fn is_storing(&self, voter: NodeId, cx: &Context) -> bool {
+        if voter == cx.setup.id {
+            return local_file::disk_stuck_ms(cx).is_none() && !cx.file.is_waiting_for_space();
+        }
+        let follower = self.replicator.followers().get(&voter);
+        let beat = cx.peers.health().recent_heartbeat(voter, cx.setup.timing.silence_ms, cx.now);
+        let is_writing = beat.is_some_and(|beat| {
+            let durable = beat.position.as_ref().and_then(|position| position.tip.as_ref());
+            let has_unsynced = durable.is_some_and(|tip| tip.seq < beat.written_seq);
+            beat.in_step && has_unsynced && beat.failing.is_empty()
+        });
+        is_writing || follower.is_some_and(|follower| follower.is_receiving(cx.now))
+    }
+}
+
+/// See `ReplyEnvelope::is_progress_notice`.
+fn send_notice(to: RequestKey, cx: &mut Context) {
+    send_answer(RequestKey { request_id: 0, ..to }, MasterAnswer::StillWaiting, cx);
+}
