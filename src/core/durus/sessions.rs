@@ -57,7 +57,7 @@ use super::activity::{ActivityCounters, RecentCommitLatency, RecentOutcomeCounts
 use super::caches::invalidations::ChangeLog;
 use super::caches::still_cached::{RemovedOidCacheScan, RemovedOidsStillCached};
 use super::limits::{Limits, ListenerPolicy};
-use super::progress::{Moving, TransferProgress};
+use super::progress::TransferProgress;
 use super::reads::snapshots::SnapshotLosses;
 use super::requests::RequestToMaster;
 use super::turns::LastCollision;
@@ -82,7 +82,7 @@ pub struct Sessions {
     pub(super) invalidations_per_share: usize,
     pub(super) large_commit_threshold_bytes: u64,
     boot: BootId,
-    transfer_progress: TransferProgress,
+    pub(super) transfer_progress: TransferProgress,
     pub(super) sessions: BTreeMap<ConnId, Session>,
     /// The sessions that have got an attempt turn, and have neither ended it nor been overtaken.
     pub(super) attempt_turn_holders: BTreeSet<ConnId>,
@@ -331,11 +331,6 @@ impl Sessions {
         }
     }
 
-    /// Gives more time to the sessions that wait for this transfer.
-    pub(crate) fn on_transfer_progress(&mut self, moving: Moving, now: Now) {
-        self.transfer_progress.record(moving, now);
-    }
-
     fn on_session_timeout(&mut self, conn: ConnId, now: Now, out: &mut Vec<SessionAction>) {
         // A transfer may have made progress since the timer was set.
         self.update_timeout_and_memory(conn);
@@ -402,16 +397,8 @@ impl Sessions {
             }
             // No timeout: this delay is caused by this node.
             _ if session.is_waiting_for_work_share() => None,
-            (Some(WaitState::Room | WaitState::Repair(_)), _) => {
-                Some((session.waiting_since, self.limits.wait_max_ms))
-            }
             (Some(state), _) => {
-                let awaited = match state {
-                    WaitState::Commit(_) => Moving::Commit,
-                    WaitState::Prefetch(_) => Moving::Record,
-                    _ => Moving::Link,
-                };
-                let from = self.transfer_progress.counted_from(session.waiting_since, awaited);
+                let from = self.transfer_progress.counted_from(session.waiting_since, state);
                 Some((from, self.limits.wait_max_ms))
             }
             // No timeout before the client has received all that it was sent. The shell watches that.

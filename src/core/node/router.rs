@@ -594,7 +594,7 @@ impl Core {
                 let before = piece_bytes(cx);
                 let outcome = self.role.on_append(from, append, cx);
                 if piece_bytes(cx) > before {
-                    self.clients.on_piece_of_transaction(cx);
+                    self.clients.on_commit_progress(cx);
                 }
                 outcome
             }

@@ -43,7 +43,7 @@ impl Proxy {
         match message.kind {
             Some(Kind::Pong(pong)) => {
                 if self.nodes.on_pong(link, pong, self.now) {
-                    self.enrollment.sessions.on_transfer_progress(Moving::Link, self.now);
+                    self.on_transfer_progress(Moving::Link);
                 }
                 if self.nodes.wants_activity_statistics() {
                     self.enrollment.sessions.start_counting_activity();
@@ -69,9 +69,13 @@ impl Proxy {
         }
     }
 
+    fn on_transfer_progress(&mut self, moving: Moving) {
+        self.call_sessions(None, |sessions, now, _, out| sessions.on_transfer_progress(moving, now, out));
+    }
+
     fn on_followed_node_data(&mut self, is_part: bool) {
         if self.nodes.on_followed_node_data(is_part, self.now) {
-            self.enrollment.sessions.on_transfer_progress(Moving::Link, self.now);
+            self.on_transfer_progress(Moving::Link);
         }
     }
 
@@ -86,7 +90,7 @@ impl Proxy {
                     return Err(LinkError::Unexpected);
                 }
                 self.nodes.awaited_answers.on_loaded();
-                self.enrollment.sessions.on_transfer_progress(Moving::Record, self.now);
+                self.on_transfer_progress(Moving::Record);
             }
             Kind::RegisterReply(reply) if self.rollback_probe.is_some() => {
                 self.on_epoch_reset_probe_reply(&reply)
@@ -98,8 +102,10 @@ impl Proxy {
                 if reply.id == 0 || reply.answer == MasterAnswer::StillWaiting {
                     self.nodes.awaited_answers.on_request_held_by_master();
                 }
-                let ProxyRegistration { requests, sessions, .. } = &mut self.enrollment;
-                requests.note_progress(&reply, sessions, self.now);
+                self.enrollment.requests.note_progress(&reply, self.now);
+                if reply.is_progress_notice() {
+                    self.on_transfer_progress(Moving::Commit);
+                }
                 self.on_master_reply(reply);
             }
             _ => return Err(LinkError::Unexpected),

@@ -20,7 +20,6 @@ use serde::{Deserialize, Serialize};
 use self::request::{Receiver, UnansweredRequest};
 use super::requests::ReplyEnvelope;
 use crate::delays::ASK_AGAIN_MS;
-use crate::durus::progress::Moving;
 use crate::durus::{BLOCK_SESSION_ID, MasterAnswer, RequestToMaster, SessionAction, Sessions};
 use crate::types::{Epoch, Now};
 
@@ -168,11 +167,9 @@ impl PendingMasterRequests {
     }
 
     /// To be called for each reply of the master, whether it is awaited or not.
-    pub fn note_progress(&mut self, reply: &ReplyEnvelope, sessions: &mut Sessions, now: Now) {
-        if reply.is_progress_notice() {
-            sessions.on_transfer_progress(Moving::Commit, now);
-            self.last_progress = Some((reply.id, now));
-        } else if let MasterAnswer::Committed(_) | MasterAnswer::Conflict { .. } = reply.answer {
+    pub fn note_progress(&mut self, reply: &ReplyEnvelope, now: Now) {
+        let is_outcome = matches!(reply.answer, MasterAnswer::Committed(_) | MasterAnswer::Conflict { .. });
+        if is_outcome || reply.is_progress_notice() {
             self.last_progress = Some((reply.id, now));
         }
     }

@@ -155,6 +155,8 @@ pub(in crate::durus) struct Session {
     pub counted_memory_bytes: u64,
     pub wait_state: Option<WaitState>,
     pub waiting_since: Now,
+    /// When the client was last told that a transfer makes progress.
+    pub last_notice_time: Now,
     /// The load or sync that is not answered completely yet, and when it began.
     pub command_being_timed: Option<(milestones::DurusCommandKind, Now)>,
     /// `C` was answered as of this seq, and the client's data has not arrived yet.
@@ -236,6 +238,7 @@ impl Session {
             last_activity_time: now,
             command_start_and_bytes: (now, 0),
             waiting_since: now,
+            last_notice_time: now,
             commit_data_awaited_since: now,
             master_syncs_left: 1,
             invalid: SessionInvalidations::new(log),

@@ -235,9 +235,9 @@ impl DurusClientHandler {
         }
     }
 
-    /// A long transaction is arriving. It may be the commit of a session, which is answered only when it is here.
-    pub fn on_piece_of_transaction(&mut self, cx: &Context) {
-        self.sessions.on_transfer_progress(durus::progress::Moving::Commit, cx.now);
+    /// A commit is moving to the master or the voters, or back to this node, which answers only when it has it.
+    pub fn on_commit_progress(&mut self, cx: &mut Context) {
+        self.call_sessions(cx, |sessions, now, out| sessions.on_transfer_progress(durus::progress::Moving::Commit, now, out));
     }
 
     /// Called when an epoch start was applied. Commits of earlier epochs that were not found may be sent again now.
@@ -404,7 +404,10 @@ impl DurusClientHandler {
 
     /// Handles the master's answer to a request. Late and implausible answers are ignored, and the request is repeated.
     pub fn on_master_reply(&mut self, from: NodeId, reply: ReplyEnvelope, cx: &mut Context) {
-        self.master_requests.note_progress(&reply, &mut self.sessions, cx.now);
+        self.master_requests.note_progress(&reply, cx.now);
+        if reply.is_progress_notice() {
+            self.on_commit_progress(cx);
+        }
         let ReplyEnvelope { epoch, boot, id, answer } = reply;
         if boot != cx.setup.boot
             || !self.master_requests.is_answer_awaited(epoch, id)
