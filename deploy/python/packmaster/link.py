@@ -35,7 +35,7 @@ _LIMIT_MARKER = b"\x7f\xff\xff\xfe"
 # With a number for the thread (4 bytes), the load of this oid asks for `_WAITING`. The node then also knows that clients
 # of the same thread must not wait for each other.
 _THREAD_MARKER = b"\x7f\xff\xff\xfc"
-# Precedes an answer any number of times, while the request waits for the turn of another client.
+# Precedes an answer any number of times, while the request waits for the turn of another client, or its data moves.
 _WAITING = b"W"
 # Other hosts have the same thread ids.
 _THREAD_OFFSET = int.from_bytes(os.urandom(4), "big")
@@ -58,7 +58,7 @@ class Link:
         self.ahead = ahead
         self._timeout = timeout
         self._received = BytesIO()
-        # The thread that was last named to the node. A client that only reads never waits, and names none.
+        # The thread that was last named to the node.
         self._thread: int | None = None
         self._knows_threads = True
         self.socket: Any = None
@@ -82,7 +82,12 @@ class Link:
         # With `sendall`, the timeout would limit the whole transfer instead of the silence.
         sent = 0
         while sent < len(data):
-            sent += self._call(self.socket.send, data[sent : sent + _CHUNK_BYTES_MAX])
+            try:
+                sent += self._call(self.socket.send, data[sent : sent + _CHUNK_BYTES_MAX])
+            except LinkError as error:
+                # A socket takes more data only when much of its buffer is free, which may take long on a slow link.
+                if not (isinstance(error.__cause__, socket.timeout) and self._has_new_input()):
+                    raise
 
     def read(self, count: int) -> bytes:
         data = self._received.read(count)
@@ -104,8 +109,7 @@ class Link:
 
     def ask_changes(self, command: bytes) -> list[bytes]:
         """Sends S or C, and returns the oids that have changed."""
-        may_wait = command == b"C" or self._thread is not None
-        if may_wait and self._knows_threads and (thread := self._present_thread()) != self._thread:
+        if self._knows_threads and (thread := self._present_thread()) != self._thread:
             self._thread = thread
             number = (_THREAD_OFFSET + thread) % 2**32
             self.send(b"L" + _THREAD_MARKER + number.to_bytes(4, "big") + command)
@@ -160,6 +164,19 @@ class Link:
             status = self.read_status(b"IK" if status == b"O" else b"IK\0")
         self._end_bulk(status)
         return answer
+
+    def _has_new_input(self) -> bool:
+        """Whether the node has sent something, such as its notices that the data of a commit is arriving."""
+        self.socket.settimeout(0)
+        chunks = []
+        try:
+            with contextlib.suppress(LinkError):
+                while chunk := self._call(self.socket.recv, _CHUNK_BYTES_MAX):
+                    chunks.append(chunk)
+        finally:
+            self.socket.settimeout(self._timeout)
+        self._received = BytesIO(b"".join([self._received.read(), *chunks]))
+        return bool(chunks)
 
     def _present_thread(self) -> int:
         """Identifies what a wait on the socket blocks. A socket of gevent or eventlet blocks no other client."""
