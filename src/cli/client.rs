@@ -400,7 +400,7 @@ impl Client {
         let mut stream =
             self.greet(node, Instant::now() + self.timeout).map_err(|error| lost(&error))?;
         let request = self.new_request(Verb::OpenSession(admin::OpenSession {}));
-        stream.set_read_timeout(self.timeout).map_err(|error| lost(&error))?;
+        stream.set_silence_timeout(self.timeout).map_err(|error| lost(&error))?;
         send(&mut stream, &request).map_err(|error| lost(&error))?;
         require_success(receive(&mut stream).map_err(|error| lost(&error))?)?;
         Ok(stream)
@@ -425,7 +425,7 @@ impl Client {
         let request = self.new_request(verb);
         let time_left = time_until(deadline);
         let patience = if is_change { time_left } else { time_left.min(READ_REQUEST_TIMEOUT) };
-        stream.set_read_timeout(patience).map_err(|error| NotSent(error.to_string()))?;
+        stream.set_silence_timeout(patience).map_err(|error| NotSent(error.to_string()))?;
         // From here on the node may have received the request.
         send(&mut stream, &request).map_err(|error| Unanswered(error.to_string()))?;
         let reply: AdminReply = receive(&mut stream).map_err(|why| Unanswered(why.to_string()))?;

@@ -14,6 +14,9 @@ use rustix::net::sockopt::{Timeout, set_socket_timeout};
 const DURUS_PROTOCOL_VERSION: [u8; 4] = [0, 0, 0, 1];
 /// Time limit for an answer. It is longer than any pause of a cluster.
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+/// An oid without its lower 32 bits, and the notice that its load asks for (`durus::turns::waiting_notice`).
+const THREAD_MARKER: u64 = 0x7fff_fffc << 32;
+const STILL_WAITING: u8 = b'W';
 /// A record that is longer than this counts as an error.
 pub const RECORD_BYTES_MAX: u32 = 1 << 30;
 const READ_BUFFER_BYTES: usize = 64 << 10;
@@ -90,6 +93,9 @@ impl DurusClient<Stream> {
     pub fn from_admin_session(stream: Stream) -> io::Result<Self> {
         let mut client = DurusClient::new(BufReader::new(stream));
         client.is_packmaster_node = true;
+        // With a thread marker the node sends notices while a commit moves, so the timeout limits only its silence.
+        client.send_load_requests(&[THREAD_MARKER | u64::from(std::process::id())])?;
+        client.read_array::<1>()?;
         client.sync_invalidations()?;
         Ok(client)
     }
@@ -108,6 +114,16 @@ impl<S: Read + Write> DurusClient<S> {
     fn read_array<const N: usize>(&mut self) -> io::Result<[u8; N]> {
         let mut bytes = [0; N];
         self.stream.read_exact(&mut bytes)?;
+        Ok(bytes)
+    }
+
+    /// The beginning of an answer, without the notices before it.
+    fn read_answer<const N: usize>(&mut self) -> io::Result<[u8; N]> {
+        let mut bytes = self.read_array::<N>()?;
+        while self.is_packmaster_node && bytes[0] == STILL_WAITING {
+            bytes.rotate_left(1);
+            self.stream.read_exact(&mut bytes[N - 1..])?;
+        }
         Ok(bytes)
     }
 
@@ -131,7 +147,7 @@ impl<S: Read + Write> DurusClient<S> {
     }
 
     fn read_load_response(&mut self) -> io::Result<LoadResponse<'_>> {
-        match self.read_array::<1>()? {
+        match self.read_answer::<1>()? {
             [b'O'] => {
                 let len = self.read_u32()?;
                 if len > RECORD_BYTES_MAX && !self.is_packmaster_node {
@@ -164,7 +180,7 @@ impl<S: Read + Write> DurusClient<S> {
     }
 
     fn read_invalidated_oids(&mut self) -> io::Result<Vec<u64>> {
-        let count = self.read_u32()?;
+        let count = u32::from_be_bytes(self.read_answer()?);
         (0..count).map(|_| Ok(u64::from_be_bytes(self.read_array()?))).collect()
     }
 
@@ -195,7 +211,7 @@ impl<S: Read + Write> DurusClient<S> {
     /// The second part of a commit. `data` comes from `encode_commit_data`.
     pub fn finish_commit(&mut self, data: &[u8]) -> io::Result<CommitAnswer> {
         self.write_and_flush(data)?;
-        match self.read_array::<1>()? {
+        match self.read_answer::<1>()? {
             [b'O'] => Ok(CommitAnswer::Yes),
             [b'I'] => Ok(CommitAnswer::Conflict),
             [other] => Err(bad_data(format!("the answer to a commit was {other:#04x}"))),

@@ -98,6 +98,17 @@ impl Stream {
         }
     }
 
+    /// Limits each read and each write.
+    #[doc(hidden)]
+    pub fn set_silence_timeout(&self, patience: Duration) -> io::Result<()> {
+        self.set_read_timeout(patience)?;
+        match self {
+            Stream::Plain(stream) => stream.set_write_timeout(Some(patience)),
+            Stream::Tls(stream) => stream.sock.set_write_timeout(Some(patience)),
+            Stream::Unix(stream) => stream.set_write_timeout(Some(patience)),
+        }
+    }
+
     pub fn close(&self) {
         // Fails if the other side has closed it.
         let _ = match self {

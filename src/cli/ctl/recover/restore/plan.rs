@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io::Read;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use packmaster_core::admin::model::sentences::refusal_code;
@@ -32,6 +32,7 @@ use crate::tools::shelf::past::check_scan_reached_moment;
 use crate::tools::{error_text, open_read_only, progress_bar_callback};
 
 const NODE_PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+const UPLOAD_PART_BYTES_MIN: u64 = 16 << 10;
 
 /// A restore that is planned but not yet requested, with what the user is shown about it.
 pub(super) struct PreparedRestore {
@@ -329,6 +330,18 @@ impl PreparedRestore {
     }
 }
 
+/// Only the answer to a part shows progress. So a part must need much less than the timeout, on any link.
+fn next_part_bytes(bytes: u64, took: Duration, timeout: Duration) -> u64 {
+    let next = if took < timeout / 8 {
+        2 * bytes
+    } else if took > timeout / 3 {
+        bytes / 2
+    } else {
+        bytes
+    };
+    next.clamp(UPLOAD_PART_BYTES_MIN, u64::from(ADMIN_BYTES_MAX) - 4096)
+}
+
 fn upload_file(
     node: &Client,
     id: u64,
@@ -340,13 +353,16 @@ fn upload_file(
     let mut file = File::open(path).map_err(failed)?;
     let mut offset = 0;
     let mut progress = progress_bar_callback();
+    let mut part_bytes = UPLOAD_PART_BYTES_MIN;
     while offset < len {
-        let mut data = vec![0; (len - offset).min(u64::from(ADMIN_BYTES_MAX) - 4096) as usize];
+        let mut data = vec![0; (len - offset).min(part_bytes) as usize];
         file.read_exact(&mut data).map_err(failed)?;
         let end = offset + data.len() as u64;
         // The lock delays the cleanup after a signal. Otherwise a part could arrive after the upload was removed.
         let _uninterrupted = interrupt.lock_pending_cleanup();
+        let began = Instant::now();
         node.change(Verb::Upload(Upload { id, offset, data: data.into() }))?;
+        part_bytes = next_part_bytes(part_bytes, began.elapsed(), node.timeout());
         offset = end;
         progress(offset, len);
     }
