@@ -10,6 +10,8 @@ use tokio::sync::watch;
 /// The kernel closes a connection whose other side acknowledges nothing for this long. After a network failure is
 /// repaired, a new connection is faster than the increasingly rare retransmissions.
 const UNACKNOWLEDGED_TIMEOUT: Duration = Duration::from_secs(5);
+/// The same for the connection of a tool: as long as a tool may take between two requests.
+const TOOL_UNREAD_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The kernel probes an idle client's connection after this long. NAT gateways and load balancers forget a connection
 /// after a few silent minutes.
@@ -36,6 +38,12 @@ pub fn tune(stream: &TcpStream) -> io::Result<()> {
     sockopt::set_tcp_keepintvl(stream, Duration::from_secs(1))?;
     sockopt::set_tcp_user_timeout(stream, UNACKNOWLEDGED_TIMEOUT.as_millis() as u32)?;
     Ok(())
+}
+
+/// After `tune`, for the connection of a tool. The kernel's limit also ends a connection whose other side is there but
+/// does not read, as a backup does while it waits for its own disk.
+pub(crate) fn tune_for_tool(stream: &TcpStream) -> io::Result<()> {
+    Ok(sockopt::set_tcp_user_timeout(stream, TOOL_UNREAD_TIMEOUT.as_millis() as u32)?)
 }
 
 /// The signal to stop. Dropping it gives the signal as well.

@@ -161,6 +161,13 @@ pub enum MaybeTlsStream {
 }
 
 impl MaybeTlsStream {
+    pub(crate) fn tcp_stream(&self) -> &TcpStream {
+        match self {
+            MaybeTlsStream::Plain(stream) => stream,
+            MaybeTlsStream::Tls(stream) => stream.get_ref().0,
+        }
+    }
+
     pub fn peer_certificate(&self) -> PeerCertificate {
         let MaybeTlsStream::Tls(stream) = self else { return PeerCertificate(Vec::new()) };
         let (_, connection) = stream.get_ref();

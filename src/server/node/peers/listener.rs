@@ -32,7 +32,7 @@ pub use crate::net::ACCEPT_PAUSE;
 use crate::net::admission::{IpAllowlistFilter, PortKind};
 use crate::net::frame::{ADMIN_BYTES_MAX, FrameError, FrameReader, HELLO_BYTES_MAX};
 use crate::net::handshakes::TlsHandshakeScheduler;
-use crate::net::sockets::{ShutdownReceiver, tune};
+use crate::net::sockets::{ShutdownReceiver, tune, tune_for_tool};
 use crate::net::strangers::{Place, UnknownConnectionSlots};
 use crate::net::{HELLO_TIMEOUT, frame};
 use crate::node::admin::admin_gateway::AdminGateway;
@@ -255,6 +255,9 @@ async fn authenticate_and_dispatch(
     let address = from.ip().to_canonical();
     let certified = identity.map(|identity| Principal::Certificate(identity, address));
     let principal = user.or(certified).unwrap_or(Principal::Address(address));
+    if let Ok(PeerKind::Admin) = admitted {
+        tune_for_tool(frames.stream().tcp_stream()).map_err(FrameError::Io)?;
+    }
     match admitted? {
         PeerKind::Newcomer(member) => {
             // The newcomer's ids are meaningful only if it belongs to this cluster.
