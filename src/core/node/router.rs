@@ -690,6 +690,11 @@ impl Core {
         self.generations.on_fetch_connection_changed(peer, true, &mut self.cx);
         self.repair.repair_connection(peer, true, &mut self.cx);
         self.with_replicator(|replicator, cx| replicator.on_peer_up(peer, cx));
+        // The answers to the master's probes were lost, and it sends those less and less often.
+        let is_master = peers::followed_master(&self.cx).is_some_and(|(_, master)| master == peer);
+        if is_master && local_file::has_elected_file(&self.cx) && !mutant!(HelloNotRepeated) {
+            self.role.send_hello_to_master(&mut self.cx);
+        }
     }
 
     fn on_peer_down(&mut self, peer: NodeId, refused: bool, is_news: bool) {
