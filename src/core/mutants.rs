@@ -394,6 +394,8 @@ mutants! {
     StoringNotReported: "the master reports that a commit is on its way to the voters' disks", "packmaster 0.8.0";
     SentThroughEachNode: "a proxy that has changed its node asks before it repeats a large commit", "packmaster 0.8.0";
     WaitMaxEndsTransfer: "`wait_max` counts from the last progress of a transfer", "packmaster 0.8.0";
+    FetchTimesOutByClock: "a fetch or a repair waits for an answer that is still arriving", "packmaster 0.8.0";
+    HelloNotRepeated: "a slave greets its master again when its connection comes up", "packmaster 0.8.0";
     // Wrong bases.
     BaseUnchecked: "a base is checked against the records that it was built from", "packmaster 0.7.0";
     WrongBuilderStays: "a master that finds its own base wrong hands over, and the pack goes on", "design";

@@ -32,7 +32,8 @@ pub(super) struct TransferProgress([(Now, RetryTimer); 3]);
 impl TransferProgress {
     /// From when the wait counts that has begun at `since`.
     pub fn counted_from(&self, since: Now, state: &WaitState) -> Now {
-        let Some(awaited) = awaited_transfer(state).filter(|_| !mutant!(WaitMaxEndsTransfer)) else {
+        let Some(awaited) = awaited_transfer(state).filter(|_| !mutant!(WaitMaxEndsTransfer))
+        else {
             return since;
         };
         let progress = [awaited, Moving::Link].map(|moving| self.0[moving as usize].0);
@@ -46,13 +47,21 @@ fn awaited_transfer(state: &WaitState) -> Option<Moving> {
         WaitState::Prefetch(_) => Some(Moving::Record),
         WaitState::Sync(_) | WaitState::Visible(..) | WaitState::Turn { .. } => Some(Moving::Link),
         WaitState::NewOids { .. } | WaitState::FirstRoot { .. } => Some(Moving::Link),
-        WaitState::Bulk(_) | WaitState::Invalidations(_) | WaitState::Commands | WaitState::Repair(_) => None,
+        WaitState::Bulk(_)
+        | WaitState::Invalidations(_)
+        | WaitState::Commands
+        | WaitState::Repair(_) => None,
     }
 }
 
 impl Sessions {
     /// Gives more time to the sessions that wait for this transfer.
-    pub(crate) fn on_transfer_progress(&mut self, moving: Moving, now: Now, out: &mut Vec<SessionAction>) {
+    pub(crate) fn on_transfer_progress(
+        &mut self,
+        moving: Moving,
+        now: Now,
+        out: &mut Vec<SessionAction>,
+    ) {
         let (last_progress, search_timer) = &mut self.transfer_progress.0[moving as usize];
         *last_progress = now;
         if !search_timer.take_if_due(SEARCH_EVERY_MS, now) {
@@ -63,7 +72,10 @@ impl Sessions {
             let state = session.wait_state.as_ref().filter(|state| {
                 !matches!(state, WaitState::NewOids { .. } | WaitState::FirstRoot { .. })
             });
-            if state.and_then(awaited_transfer).is_some_and(|awaited| moving == awaited || moving == Moving::Link) {
+            if state
+                .and_then(awaited_transfer)
+                .is_some_and(|awaited| moving == awaited || moving == Moving::Link)
+            {
                 session.send_notice_if_due(*conn, session.waiting_since, now, out);
             }
         }

@@ -70,7 +70,9 @@ impl Proxy {
     }
 
     fn on_transfer_progress(&mut self, moving: Moving) {
-        self.call_sessions(None, |sessions, now, _, out| sessions.on_transfer_progress(moving, now, out));
+        self.call_sessions(None, |sessions, now, _, out| {
+            sessions.on_transfer_progress(moving, now, out)
+        });
     }
 
     fn on_followed_node_data(&mut self, is_part: bool) {

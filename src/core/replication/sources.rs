@@ -48,6 +48,8 @@ struct FetchSourceHealth {
     refused_until_us: u64,
     ban_count: u32,
     absent_block_streak: u32,
+    /// When a part of a long answer has last arrived.
+    last_part_at: Now,
 }
 
 impl FetchSourceHealth {
@@ -150,8 +152,19 @@ impl BaseFetchSources {
         }
     }
 
+    /// `last_part_at` says when a part of a long answer has last arrived from a peer.
+    pub(crate) fn note_parts(&mut self, last_part_at: impl Fn(NodeId) -> Now) {
+        self.peers.iter_mut().for_each(|(id, source)| source.last_part_at = last_part_at(*id));
+    }
+
+    /// From when the wait for an answer of this peer counts.
+    pub(crate) fn awaited_since(&self, peer: NodeId, requested_at: Now) -> Now {
+        self.peers.get(&peer).map_or(requested_at, |source| source.last_part_at.max(requested_at))
+    }
+
     /// Whether the peer has been silent for too long since it was asked at `requested_at`.
     pub fn has_timed_out(&self, peer: NodeId, requested_at: Now, now: Now) -> bool {
+        let requested_at = self.awaited_since(peer, requested_at);
         self.peers.get(&peer).is_none_or(|source| {
             let since = source.last_reply_at.map_or(requested_at, |heard| heard.max(requested_at));
             now.since_ms(since) >= source.reply_timeout_ms

@@ -168,7 +168,8 @@ impl PendingMasterRequests {
 
     /// To be called for each reply of the master, whether it is awaited or not.
     pub fn note_progress(&mut self, reply: &ReplyEnvelope, now: Now) {
-        let is_outcome = matches!(reply.answer, MasterAnswer::Committed(_) | MasterAnswer::Conflict { .. });
+        let is_outcome =
+            matches!(reply.answer, MasterAnswer::Committed(_) | MasterAnswer::Conflict { .. });
         if is_outcome || reply.is_progress_notice() {
             self.last_progress = Some((reply.id, now));
         }

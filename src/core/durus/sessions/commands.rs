@@ -45,7 +45,10 @@ impl Sessions {
         }
         session.command_start_and_bytes.1 += bytes.len() as u64;
         // The client's socket may have taken all data of its commit long ago. The first 4 bytes are their length.
-        if session.commit_base_seq.is_some() && session.wait_state.is_none() && session.buffer.len() > 4 {
+        if session.commit_base_seq.is_some()
+            && session.wait_state.is_none()
+            && session.buffer.len() > 4
+        {
             session.send_notice_if_due(conn, session.commit_data_awaited_since, now, out);
         }
         session.buffer.extend_from_slice(bytes);

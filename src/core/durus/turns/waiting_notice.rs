@@ -33,7 +33,13 @@ pub(in crate::durus) fn is_thread_marker(oid: Oid) -> bool {
 
 impl Session {
     /// Tells the client that the transfer makes progress for which it has waited since this time.
-    pub fn send_notice_if_due(&mut self, conn: ConnId, since: Now, now: Now, out: &mut Vec<SessionAction>) {
+    pub fn send_notice_if_due(
+        &mut self,
+        conn: ConnId,
+        since: Now,
+        now: Now,
+        out: &mut Vec<SessionAction>,
+    ) {
         let silent_ms = now.since_ms(since).min(now.since_ms(self.last_notice_time));
         if self.thread.is_some() && !self.is_closed && silent_ms >= PROGRESS_NOTICE_EVERY_MS {
             self.last_notice_time = now;

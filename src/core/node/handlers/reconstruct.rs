@@ -169,7 +169,9 @@ impl FileReconstructor {
         });
         if let Some(attempt) = &mut self.attempt {
             if let ReconstructionStage::Asking { sums, sent_at, resend_count, .. } = &attempt.stage
-                && cx.now.since_ms(*sent_at) >= REPAIR_PEER_TIMEOUT_MS
+                && let Some(peer) = attempt.remaining_peers.last()
+                && cx.now.since_ms(cx.peers.bulk_answer_awaited_since(*peer, *sent_at))
+                    >= REPAIR_PEER_TIMEOUT_MS
             {
                 if attempt.compare_offset > 0 && *resend_count < REQUEST_RETRIES_MAX {
                     return attempt.send_compare_request(sums.clone(), resend_count + 1, cx);

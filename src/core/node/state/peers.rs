@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use packmaster_proto::control::Process;
 use packmaster_proto::control::peer_message::Kind;
-use packmaster_proto::control::{Beat, CertificateReport, EnrolmentReport, PeerMessage, Pulse};
+use packmaster_proto::control::{
+    Beat, CertificateReport, EnrolmentReport, Lane, PeerMessage, Pulse,
+};
 use packmaster_proto::replication::Register;
 use serde::{Deserialize, Serialize};
 
@@ -35,6 +37,8 @@ pub use idle::{can_pulses_replace_timers, idle_heartbeat_ms, is_repeated};
 pub struct Peers {
     health: PeerHealthTable,
     stall_detector: StallDetector,
+    /// When a part of a long message has last arrived from each peer on the lane `Bulk`.
+    last_bulk_parts: BTreeMap<NodeId, Now>,
     idle_detector: idle::IdleDetector,
     /// The pulses of the peers take the place of periodic timers (`router::doze`).
     is_dozing: bool,
@@ -63,6 +67,7 @@ impl Peers {
         Peers {
             health: PeerHealthTable::new(ids, now),
             stall_detector: StallDetector::default(),
+            last_bulk_parts: BTreeMap::new(),
             idle_detector: idle::IdleDetector::default(),
             is_dozing: false,
             last_stall_check: flow::StallCheckResult::default(),
@@ -86,6 +91,13 @@ impl Peers {
     getters!(ref health: PeerHealthTable, unproved_claims: PeerClaimCounter, oddities: PeerOddityLog);
     getters!(ref awaited_seq_by_node: BTreeMap<NodeId, Seq>);
     getters!(copy is_dozing: bool);
+
+    /// From when the wait for the answer to a fetch or a repair counts. While a long message arrives from the peer,
+    /// that is the answer, or the answer waits behind it.
+    pub fn bulk_answer_awaited_since(&self, peer: NodeId, asked_at: Now) -> Now {
+        let last_part = self.last_bulk_parts.get(&peer).filter(|_| !mutant!(FetchTimesOutByClock));
+        last_part.map_or(asked_at, |at| asked_at.max(*at))
+    }
 
     pub fn set_dozing(&mut self, is_dozing: bool) {
         self.is_dozing = is_dozing;
@@ -148,6 +160,9 @@ pub fn observe_own_heartbeat(beat: &Beat, cx: &mut Context) {
 pub fn record_sign_of_life(from: NodeId, message: &PeerMessage, cx: &mut Context) {
     // A keepalive does not count as hearing from the peer, so a peer whose heartbeats do not arrive is still silent.
     if let Some(Kind::Keepalive(keepalive)) = &message.kind {
+        if keepalive.is_partial && keepalive.lane() == Lane::Bulk {
+            cx.peers.last_bulk_parts.insert(from, cx.now);
+        }
         return cx.peers.stall_detector.on_keepalive(from, keepalive, cx.now);
     }
     let Some(Kind::Pulse(pulse)) = message.kind else {

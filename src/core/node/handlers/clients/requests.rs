@@ -237,7 +237,9 @@ impl DurusClientHandler {
 
     /// A commit is moving to the master or the voters, or back to this node, which answers only when it has it.
     pub fn on_commit_progress(&mut self, cx: &mut Context) {
-        self.call_sessions(cx, |sessions, now, out| sessions.on_transfer_progress(durus::progress::Moving::Commit, now, out));
+        self.call_sessions(cx, |sessions, now, out| {
+            sessions.on_transfer_progress(durus::progress::Moving::Commit, now, out)
+        });
     }
 
     /// Called when an epoch start was applied. Commits of earlier epochs that were not found may be sent again now.

@@ -260,6 +260,8 @@ impl BaseFetch {
     fn poll(&mut self, shared: &mut Shared, cx: &mut Context) -> Option<BaseFetchEnd> {
         let master = cx.control.master().map(|(master, _)| master);
         self.sources.set_master(master.filter(|id| *id != cx.setup.id));
+        self.sources
+            .note_parts(|peer| cx.peers.bulk_answer_awaited_since(peer, Default::default()));
         for peer in self.sources.take_peers_to_probe(cx.now) {
             let (generation, base_hash) =
                 (self.record.number.0, wire::put_chain(self.record.base_hash));

@@ -218,7 +218,7 @@ impl TailFetch {
                 None
             }
         };
-        match sent_at {
+        match sent_at.map(|at| cx.peers.bulk_answer_awaited_since(self.source_peer, at)) {
             None => self.send_request(cx),
             Some(at) if cx.now.since_ms(at) >= self.reply_timeout_ms(cx.setup.pacing.rate_min) => {
                 return self.try_next_source(cx);

@@ -411,6 +411,7 @@ impl BlockRepair {
             }
             RepairStage::Listing { .. } => self.request_block_hash_list(cx),
             RepairStage::Asking { outstanding: Some(request), .. } => {
+                request.sent_at = cx.peers.bulk_answer_awaited_since(request.peer, request.sent_at);
                 let waited_ms = now.since_ms(request.sent_at);
                 if request.is_resting && waited_ms >= LENDER_BUSY_MS {
                     self.request_next_range(cx);

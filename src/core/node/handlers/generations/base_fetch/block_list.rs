@@ -37,7 +37,7 @@ impl BlockListDownload {
         now: Now,
     ) -> Option<(NodeId, u64)> {
         if let Some((peer, at)) = self.pending_request {
-            if now.since_ms(at) < LIST_PATIENCE_MS {
+            if now.since_ms(sources.awaited_since(peer, at)) < LIST_PATIENCE_MS {
                 return None;
             }
             self.peers_to_retry_later.insert(peer, now);

@@ -38,6 +38,7 @@ impl BlockRepair {
         };
         let mut busy = 0;
         if let Some(pending) = outstanding {
+            pending.sent_at = cx.peers.bulk_answer_awaited_since(pending.peer, pending.sent_at);
             let waited_ms = now.since_ms(pending.sent_at);
             busy = pending.busy_replies;
             match pending.is_resting {
