@@ -109,6 +109,8 @@ pub struct Proxy {
     /// See [`Proxy::allow_snapshot_reads`].
     snapshot_age_limit_ms: Option<u64>,
     memory_limit: Option<MemoryLimit>,
+    /// See [`Proxy::with_byte_scale`].
+    byte_scale: u64,
     /// Clients wait here until the proxy has a position.
     startup_queue: StartupQueue,
     ping_timer: RetryTimer,
@@ -184,6 +186,7 @@ impl Proxy {
             staleness_tracker: StalenessTracker::default(),
             snapshot_age_limit_ms: None,
             memory_limit: None,
+            byte_scale: 1,
             startup_queue: StartupQueue::default(),
             ping_timer: RetryTimer::default(),
             next_periodic_check_us: 0,
@@ -259,6 +262,12 @@ impl Proxy {
     pub fn with_large_commit_threshold(mut self, bytes: u64) -> Proxy {
         self.enrollment.sessions = self.enrollment.sessions.with_large_commit_threshold(bytes);
         self
+    }
+
+    /// For the simulator, in which a byte of a commit takes as long as this many real ones.
+    #[doc(hidden)]
+    pub fn with_byte_scale(self, byte_scale: u64) -> Proxy {
+        Proxy { byte_scale, ..self }
     }
 
     /// Makes a stopping proxy try to leave the cluster also if its node has no master at that moment, or if a client

@@ -106,6 +106,7 @@ impl Proxy {
                 }
                 self.enrollment.requests.note_progress(&reply, self.now);
                 if reply.is_progress_notice() {
+                    self.nodes.on_progress_notice(self.now);
                     self.on_transfer_progress(Moving::Commit);
                 }
                 self.on_master_reply(reply);
@@ -174,7 +175,7 @@ impl Proxy {
             is_registered: self.nodes.epoch().is_some_and(|epoch| requests.is_registered(epoch)),
             oldest_request_and_load_ids: [forwarded, loads.oldest_load_id()],
             is_oldest_commit_stored: forwarded.is_some_and(|id| sessions.is_commit_visible(id)),
-            pending_commit_bytes: requests.iter().map(bytes).sum(),
+            pending_commit_bytes: requests.iter().map(bytes).sum::<u64>() * self.byte_scale,
             feed_seq: sessions.newest_visible_seq(),
         };
         self.nodes.avoid_followed_if_stuck(&pending, self.now);

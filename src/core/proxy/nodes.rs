@@ -76,6 +76,8 @@ pub struct NodeSelector {
     /// `pending_switch_timer` is for a mere preference, which waits for long commits and other transfers.
     is_switch_deferred: bool,
     last_commit_time: Option<Now>,
+    /// When the master has last said that a commit makes progress.
+    last_progress_notice: Option<Now>,
     /// The oldest snapshot of a session, and for how many milliseconds a snapshot can be read.
     snapshots: Option<(Seq, u64)>,
     watchdog: FollowedNodeWatchdog,
@@ -355,6 +357,10 @@ impl NodeSelector {
         (lacks && !mutant!(PreferenceEndsSnapshot)).then_some(age_ms_max)
     }
 
+    pub fn on_progress_notice(&mut self, now: Now) {
+        self.last_progress_notice = Some(now);
+    }
+
     pub fn on_client_commit(&mut self, now: Now) {
         self.last_commit_time = Some(now);
     }
@@ -427,7 +433,9 @@ impl NodeSelector {
 
     /// Avoids the followed node if it gets nothing done although it seems to work.
     pub fn avoid_followed_if_stuck(&mut self, pending: &OutstandingProxyRequests, now: Now) {
-        self.has_long_commits = pending.pending_commit_bytes >= COMMIT_BYTES_THAT_STAY;
+        let is_slow = self.last_progress_notice.is_some_and(|at| now.since_ms(at) < NODE_BETTER_MS);
+        let bytes_min = if is_slow { 1 } else { COMMIT_BYTES_THAT_STAY };
+        self.has_long_commits = pending.pending_commit_bytes >= bytes_min;
         let working = self.better_than(NodeSuitability::NoMaster, now);
         let newest = Seq(working.map(|node| node.last_pong.seq).max().unwrap_or(0));
         // A silent node counts too: its link may hang, but the transactions that it has announced still exist.

@@ -113,7 +113,7 @@ impl OpenMaster {
         let from = asker.reply_node;
         match request {
             Request::Commit(_) if self.is_commit_held(&asker) => {
-                self.held.answer_still_held(asker, cx)
+                self.on_held_commit_repeated(asker, cx)
             }
             Request::Commit(commit) => {
                 self.announced.on_arrived(&asker);

@@ -200,7 +200,7 @@ impl OpenMaster {
                 send_answer(asker, MasterAnswer::Committed(seq), cx);
             }
             Some(seq) => self.on_appended_commit_repeated(seq, asker, cx),
-            None if self.is_commit_held(&asker) => self.held.answer_still_held(asker, cx),
+            None if self.is_commit_held(&asker) => self.on_held_commit_repeated(asker, cx),
             // The commit did not arrive, or was in conflict. The master decides when it has the whole commit again.
             None => self.announced.on_missing_commit(asker, id, copy, announced, cx),
         }

@@ -5,7 +5,7 @@
 use super::OpenMaster;
 use super::asker::{RequestKey, send_answer};
 use crate::durus::MasterAnswer;
-use crate::node::state::{Context, local_file};
+use crate::node::state::{Context, local_file, memory};
 use crate::types::{NodeId, Seq};
 
 impl OpenMaster {
@@ -28,6 +28,14 @@ impl OpenMaster {
         let is_storing =
             self.replicator.acks().voters_lacking(seq).any(|voter| self.is_storing(voter, cx));
         if is_storing && !mutant!(StoringNotReported) {
+            send_notice(asker, cx);
+        }
+    }
+
+    /// Handles the repeated request for a commit that is not checked yet.
+    pub(super) fn on_held_commit_repeated(&self, asker: RequestKey, cx: &mut Context) {
+        self.held.answer_still_held(asker, cx);
+        if memory::is_disk_queue_full(cx) && self.is_storing(cx.setup.id, cx) {
             send_notice(asker, cx);
         }
     }
