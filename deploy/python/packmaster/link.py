@@ -41,6 +41,10 @@ _WAITING = b"W"
 _THREAD_OFFSET = int.from_bytes(os.urandom(4), "big")
 
 
+def _thread_marker_load(thread: int) -> bytes:
+    return b"L" + _THREAD_MARKER + ((_THREAD_OFFSET + thread) % 2**32).to_bytes(4, "big")
+
+
 class LinkError(Exception):
     """The node cannot be reached, has gone, or breaks the protocol."""
 
@@ -58,7 +62,7 @@ class Link:
         self.ahead = ahead
         self._timeout = timeout
         self._received = BytesIO()
-        # The thread that was last named to the node.
+        # The thread that was last named to the node. A client that only reads never waits for a turn, and names none.
         self._thread: int | None = None
         self._knows_threads = True
         self.socket: Any = None
@@ -69,6 +73,9 @@ class Link:
                 raise LinkError("the server does not speak version 1 of the Durus protocol")
             # A node answers a sync only when it has every acknowledged commit. One without a master does not answer.
             self.ask_changes(b"S")
+            # Any command may wait for a slow link of a proxy. This number is that of no thread.
+            self.send(_thread_marker_load(id(self)))
+            self.read_status(b"TKI")
         except BaseException:
             self.close()
             raise
@@ -109,10 +116,10 @@ class Link:
 
     def ask_changes(self, command: bytes) -> list[bytes]:
         """Sends S or C, and returns the oids that have changed."""
-        if self._knows_threads and (thread := self._present_thread()) != self._thread:
+        may_wait = command == b"C" or self._thread is not None
+        if may_wait and self._knows_threads and (thread := self._present_thread()) != self._thread:
             self._thread = thread
-            number = (_THREAD_OFFSET + thread) % 2**32
-            self.send(b"L" + _THREAD_MARKER + number.to_bytes(4, "big") + command)
+            self.send(_thread_marker_load(thread) + command)
             self._knows_threads = self.read_status(b"TKI") == b"T"
         else:
             self.send(command)
