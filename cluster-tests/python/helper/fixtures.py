@@ -107,6 +107,27 @@ class Cluster:
         return context
 
 
+def slow_relay(target: "tuple[str, int]", bytes_per_s: float) -> "tuple[str, int]":
+    """Returns an address for one connection. What the client sends reaches `target` at this rate."""
+    listener = socket.create_server((HOST, 0))
+
+    def carry(source: socket.socket, sink: socket.socket, rate: float) -> None:
+        with contextlib.suppress(OSError):
+            while data := source.recv(1 << 13):
+                sink.sendall(data)
+                time.sleep(len(data) / rate)
+            sink.shutdown(socket.SHUT_WR)
+
+    def run() -> None:
+        with listener, listener.accept()[0] as client, socket.create_connection(target) as node:
+            threading.Thread(target=carry, args=(client, node, bytes_per_s), daemon=True).start()
+            carry(node, client, float("inf"))
+
+    address = listener.getsockname()
+    threading.Thread(target=run, daemon=True).start()
+    return address
+
+
 class Relay:
     """Relays one connection. After a cut, the side of the node stays open until `close`."""
 

@@ -1,4 +1,4 @@
-"""Tests of `packmaster.ClientStorage` while another client has a long turn. run.py starts them."""
+"""Tests of `packmaster.ClientStorage` while another client has a long turn, or a link is slow. run.py starts them."""
 
 import os
 import shutil
@@ -10,7 +10,7 @@ import unittest
 from durus.connection import Connection
 from durus.error import ConflictError
 from durus.persistent_dict import PersistentDict
-from fixtures import Cluster, wait_for
+from fixtures import Cluster, slow_relay, wait_for
 from packmaster import ClientStorage, transact
 
 TIMEOUT_S = 2
@@ -63,6 +63,16 @@ class Tests(unittest.TestCase):
         waiting.join()
         self.assertEqual(stored, [None])
         self.assertIs(web.storage._link, link)
+
+    def test_a_commit_that_is_still_arriving_outlasts_the_timeout(self) -> None:
+        cluster.heal()
+        relay = slow_relay(cluster.plain[0], LARGE_BYTES / (2 * TIMEOUT_S))
+        storage = ClientStorage(relay, timeout=TIMEOUT_S)
+        self.addCleanup(storage.close)
+        connection, data = Connection(storage), os.urandom(LARGE_BYTES)
+        connection.root["upload"] = PersistentDict(data=data)
+        connection.commit()
+        self.assertEqual(self.connect().root["upload"]["data"], data)
 
     def test_transact_syncs_after_a_retry_that_only_reads(self):
         job, syncs, tries = self.connect(), [], []

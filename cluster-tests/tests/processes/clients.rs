@@ -11,6 +11,7 @@ pub mod proxy;
 pub mod proxy_ahead;
 pub mod proxy_returns;
 pub mod proxy_syncs;
+pub mod proxy_uplink;
 pub mod python_helper;
 pub mod serializability;
 pub mod starving;
