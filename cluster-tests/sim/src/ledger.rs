@@ -27,7 +27,7 @@
 //! | RefusedStays | every answer to a commit | `fresh` |
 //! | FreshRead | every answer to a sync | `fresh` |
 //! | SentOnce | every commit that is sent to another master | `fresh` |
-//! | SentWhenMissing | every large commit that is sent | `resent` |
+//! | SentWhenMissing, LargeCommitSentOnce | every large commit that is sent | `resent` |
 //! | ProvedFirst | every message | `started` |
 //! | WipedUnheard | every heartbeat | `started` |
 //! | WholePosition | every report | `messages::on_report` |

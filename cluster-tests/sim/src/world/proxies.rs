@@ -21,7 +21,7 @@ use prost::Message as _;
 
 use super::events::ClientInput;
 use super::{Event, World};
-use crate::physics::SpeedUp;
+use crate::physics::{SCALE, SpeedUp};
 
 /// Of 1,000 messages other than pings, this many break their link, so that links break in every phase of every command.
 const BREAKS_PERMILLE: u64 = 6;
@@ -219,7 +219,8 @@ impl World {
         core.set_memory_limit(self.memory_limit_of(self.hosts.len() + proxy));
         self.options.max_staleness_us.into_iter().for_each(|us| core.allow_local_reads(us));
         self.options.snapshot_reads_ms.into_iter().for_each(|ms| core.allow_snapshot_reads(ms));
-        core.with_large_commit_threshold(self.large_commit_bytes())
+        let byte_scale = if self.options.physics.is_some() { SCALE } else { 1 };
+        core.with_large_commit_threshold(self.large_commit_bytes()).with_byte_scale(byte_scale)
     }
 
     /// Hands the proxy's state over to a new program. Its links close, and what clients send waits in their sockets.
@@ -231,6 +232,8 @@ impl World {
             return self.put_proxy(proxy, Input::Hold(false));
         };
         self.trace.line(format_args!("p{proxy} hands over"));
+        let id = self.running(proxy).id;
+        self.ledger.forget_large_commits_of(id);
         if self.running(proxy).core.check_at_rest().is_err() {
             self.count("handover while clients wait");
         }
@@ -422,6 +425,10 @@ impl World {
                 {
                     self.count("proxy loads an earlier version");
                 }
+                if let Some(Kind::Request(request)) = &message.kind {
+                    let small_bytes_max = self.sent_again_bytes_max();
+                    self.ledger.is_sent_once_by_proxy(proxy, request, small_bytes_max, self.now);
+                }
                 if let Some(Kind::Follow(follow)) = &message.kind {
                     self.note_follow(proxy, link, (follow.enrolled != 0).then_some(follow.proxy));
                 }
@@ -510,8 +517,31 @@ impl World {
         self.count(what);
     }
 
+    /// Whether nothing is wrong with the proxy's node. A slow link is no fault, unless it lets a slave fall behind.
+    fn has_working_node(&mut self, proxy: usize) -> bool {
+        let node = self.running(proxy).followed;
+        let link = self.running(proxy).links.get(&node).copied();
+        let (Some(physics), Some(master)) = (self.options.physics, self.ledger.master()) else {
+            return false;
+        };
+        let is_calm = (self.scenario.is_some() || self.options.busy.is_some() && self.mending)
+            && self.options.course.outages.is_empty()
+            && !self.ledger.is_packing();
+        let keeps_up = node == master
+            || self.disk_rate(node) == physics.disk
+                && self.link_rate((master, node)) == physics.line;
+        is_calm
+            && keeps_up
+            && !self.hosts[node].stalled
+            && link.is_some_and(|link| !self.proxies.wires[&link].is_broken)
+    }
+
     fn note_follow(&mut self, proxy: usize, link: LinkId, id: Option<u64>) {
         let (node, _) = self.proxies.wires[&link].node;
+        let ProxyProcess { id: boot, followed, .. } = *self.running(proxy);
+        if followed != node && self.has_working_node(proxy) {
+            self.ledger.note_working_node_left(boot, self.now);
+        }
         let process = self.running(proxy);
         (process.id, process.followed) = (id.unwrap_or(process.id), node);
         for client in Vec::from_iter(process.conns.values().copied()) {
@@ -639,6 +669,10 @@ impl World {
     fn arrive_on_link(&mut self, link: LinkId, way: Direction, message: Option<Box<LinkMessage>>) {
         let SimulatedProxyLink { proxy: (proxy, life), node: (node, node_life), .. } =
             self.proxies.wires[&link];
+        if let Some(Kind::Reply(reply)) = message.as_ref().and_then(|message| message.kind.as_ref())
+        {
+            self.ledger.note_reply_about_commit(reply);
+        }
         let (ends, node_lives) = (message.is_none(), self.hosts[node].life == node_life);
         let input =
             message.map_or(Input::LinkClosed { link }, |message| Input::Link { link, message });

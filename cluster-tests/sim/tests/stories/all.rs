@@ -48,6 +48,7 @@ mod snapshots;
 mod sole_voter;
 mod status;
 mod tight_disks;
+mod transfers;
 
 use packmaster_core::mutants::Mutant;
 use packmaster_sim::scenario::Story;
@@ -152,6 +153,18 @@ pub fn story_for(mutant: Mutant) -> Option<Story> {
         M::RoomKeptForLostSender => memory::a_sender_that_has_died_keeps_no_room,
         M::AgainIsTold => repeats::a_question_about_a_commit_waits_for_all_voters,
         M::SentForEachAnswer => repeats::a_lost_commit_is_sent_again_only_once,
+        M::TransferCountsAsWait => transfers::a_commit_crosses_the_slow_uplink_of_a_proxy_once,
+        M::RelayedUploadNotReported => {
+            transfers::a_proxy_stays_with_a_slave_that_passes_its_commit_on_slowly
+        }
+        M::SentThroughEachNode => {
+            transfers::a_proxy_that_loses_its_node_does_not_repeat_a_large_commit
+        }
+        M::StoringNotReported | M::WaitMaxEndsTransfer => {
+            transfers::a_client_waits_while_its_commit_reaches_the_slaves
+        }
+        M::FetchTimesOutByClock => transfers::a_node_does_not_ask_again_for_what_is_arriving,
+        M::HelloNotRepeated => transfers::a_slave_catches_up_as_soon_as_it_reaches_its_master,
         M::HeardTwice => repeats::a_refused_request_for_a_pack_stays_refused,
         M::BadBaseServed => restarts::a_damaged_base_is_repaired_before_it_is_read,
         M::LogNotAwaited => restarts::a_started_node_accepts_nothing_before_it_has_the_raft_log,

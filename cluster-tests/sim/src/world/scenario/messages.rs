@@ -9,6 +9,7 @@ use packmaster_proto::control::{Lane, PeerMessage, RaftMessage};
 use packmaster_proto::replication::client_request::Ask;
 
 use super::{INDEFINITELY, Scenario, as_us};
+use crate::switches::Part;
 use crate::world::events::{Event, MessageInFlight};
 use crate::world::obstacles::PartialLinkFault;
 
@@ -22,6 +23,20 @@ impl Scenario {
     pub fn cut_between(&mut self, node: usize, other: usize) {
         self.world.cut((node, other), as_us(INDEFINITELY));
         self.world.cut((other, node), as_us(INDEFINITELY));
+    }
+
+    /// Nothing passes from one node to the other, until [`Scenario::reconnect`].
+    pub fn cut_one_way(&mut self, from: usize, to: usize) {
+        self.world.cut((from, to), as_us(INDEFINITELY));
+    }
+
+    /// Limits a part of a node or a proxy, until [`Scenario::end_slowdowns`]. Needs `Setup::with_speeds`.
+    pub fn slow_down(&mut self, host: usize, part: Part, bytes_per_s: u64) {
+        self.world.make_slow(host, part, bytes_per_s);
+    }
+
+    pub fn end_slowdowns(&mut self) {
+        self.world.end_slowdowns();
     }
 
     /// Nothing passes on this lane from one node to the other, while the other lanes work.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::Duration;
 
 use super::{CrashAt, Hooks, Scenario};
 use crate::trace::Trace;
@@ -131,6 +132,11 @@ impl Setup {
     /// A client may wait for a minute before its node disconnects it.
     pub fn with_shipped_wait_limit(&mut self) -> &mut Setup {
         self.options.wait_max_ms = 60_000;
+        self
+    }
+
+    pub fn with_wait_limit(&mut self, limit: Duration) -> &mut Setup {
+        self.options.wait_max_ms = limit.as_millis() as u64;
         self
     }
 
