@@ -42,8 +42,8 @@ struct NodeVerifyProgress {
     /// returned no status.
     previous_verification_time: Option<String>,
     last_reply_time: Instant,
-    /// Since when its current file has had blocks that wait for a repair.
-    damage_first_seen: Option<Instant>,
+    /// While the file is damaged: the number of repaired blocks, and since when it has not grown.
+    repair_progress: Option<(u64, Instant)>,
     outcome: Option<Outcome>,
 }
 
@@ -91,7 +91,7 @@ fn start_verification(client: &Client, row: &NodeStatus) -> NodeVerifyProgress {
         client: own,
         previous_verification_time,
         last_reply_time: Instant::now(),
-        damage_first_seen: None,
+        repair_progress: None,
         outcome,
     }
 }
@@ -152,7 +152,7 @@ fn outcome_if_finished(node: &NodeVerifyProgress, status: &Status) -> Option<Out
     Some(Ok(text))
 }
 
-/// An error if a damaged block has not been repaired within `patience`. The verification waits for that repair.
+/// An error if the file is damaged, and no block has been repaired within `patience`. The verification waits for that.
 fn error_if_repair_overdue(
     node: &mut NodeVerifyProgress,
     status: &Status,
@@ -161,10 +161,13 @@ fn error_if_repair_overdue(
     let row = status.node(&node.node_name)?;
     let Some(damage) = row.rot.unrepaired.iter().find(|damage| damage.generation == row.generation)
     else {
-        node.damage_first_seen = None;
+        node.repair_progress = None;
         return None;
     };
-    (node.damage_first_seen.get_or_insert_with(Instant::now).elapsed() > patience).then(|| {
+    let repaired = row.rot.repaired_blocks;
+    node.repair_progress.take_if(|(before, _)| *before != repaired);
+    let (_, since) = node.repair_progress.get_or_insert((repaired, Instant::now()));
+    (since.elapsed() > patience).then(|| {
         Err(format!(
             "the file is damaged at offset {}, and is not repaired yet: {}. See `packmaster ctl status`",
             damage.offset, damage.why

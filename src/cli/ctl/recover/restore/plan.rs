@@ -368,3 +368,22 @@ fn upload_file(
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_parts_of_an_upload_fit_the_timeout_on_any_link() {
+        let timeout = Duration::from_secs(10);
+        for bytes_per_s in [4e3, 50e3, 1e9] {
+            let mut bytes = UPLOAD_PART_BYTES_MIN;
+            for _ in 0..10 {
+                let took = Duration::from_secs_f64(bytes as f64 / bytes_per_s);
+                assert!(took < timeout / 2, "{bytes} bytes at {bytes_per_s} B/s");
+                bytes = next_part_bytes(bytes, took, timeout);
+            }
+            assert_eq!(bytes > 1_000_000, bytes_per_s > 1e6);
+        }
+    }
+}

@@ -17,7 +17,7 @@ use packmaster_server::salvage::Report;
 use crate::client::{Client, Failure, StatusRequestError, refused, unknown_outcome};
 use crate::ctl::POLL_INTERVAL;
 
-/// Time beyond `--timeout` that nodes get to restart and to fetch the new file.
+/// Time beyond `--timeout` that nodes get to restart, and again after each progress in fetching the new file.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
 /// Nodes also get this many times as long as they took to read their files.
 const READ_TIME_TIMEOUT_FACTOR: u32 = 10;
@@ -169,7 +169,7 @@ impl MembersByReachability {
             let disk = disk_uuid_after_rescue(id, NodeId(other.id), NodeId(chosen.id));
             let ask = || other.send_salvage_request(Salvage::default());
             let has_left = || ask().is_ok_and(|reply| reply.data[..] == disk);
-            self.wait_until(&format!("{} has not restarted", other.name), has_left)
+            self.wait_until(&format!("{} has not restarted", other.name), has_left, || 0)
                 .map_err(incomplete_salvage_failure)?;
         }
         if !others.is_empty() {
@@ -188,7 +188,14 @@ impl MembersByReachability {
             "{} has accepted the salvage, but not all nodes are in sync with it yet",
             chosen.name
         );
-        self.wait_until(&what, || chosen.client.status().is_ok_and(is_whole))
+        let moved_bytes = || {
+            let nodes = chosen.client.status().into_iter().flat_map(|status| status.nodes);
+            let behind = nodes.filter(|node| !node.has_its_role());
+            behind.fold(0, |sum: u64, node| {
+                sum.saturating_add(node.fetched_bytes).saturating_add(node.offset)
+            })
+        };
+        self.wait_until(&what, || chosen.client.status().is_ok_and(is_whole), moved_bytes)
     }
 
     /// Checks that no member is ahead of `chosen`. The master may have changed before the others had stopped.
@@ -205,10 +212,20 @@ impl MembersByReachability {
         }
     }
 
-    fn wait_until(&self, failure: &str, mut is_done: impl FnMut() -> bool) -> Result<(), Failure> {
-        let began = Instant::now();
+    /// The time begins anew whenever `moved_bytes` reaches a new maximum.
+    fn wait_until(
+        &self,
+        failure: &str,
+        mut is_done: impl FnMut() -> bool,
+        moved_bytes: impl Fn() -> u64,
+    ) -> Result<(), Failure> {
+        let (mut most_bytes, mut last_progress) = (0, Instant::now());
         while !is_done() {
-            if began.elapsed() > self.restart_timeout {
+            let bytes = moved_bytes();
+            if bytes > most_bytes {
+                (most_bytes, last_progress) = (bytes, Instant::now());
+            }
+            if last_progress.elapsed() > self.restart_timeout {
                 let why = format!("{failure}. If a node is down, its log has the reason.");
                 return Err(unknown_outcome(&why));
             }
