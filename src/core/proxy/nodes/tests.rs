@@ -25,6 +25,8 @@ struct Setting {
     /// A request stays unanswered.
     waits: bool,
     commit_bytes: u64,
+    /// The first node reads a long message, and so answers no ping. It has read nothing for so many milliseconds.
+    upload_unheard_ms: Option<u64>,
     /// The oldest state that each node can read.
     oldest_seqs: [Option<u64>; 3],
     /// What all nodes report; None: they run 0.6.0.
@@ -44,6 +46,7 @@ impl Setting {
             says: says.map(|(state, us)| Some((state, us, "ours"))),
             waits: false,
             commit_bytes: 0,
+            upload_unheard_ms: None,
             oldest_seqs: [None; 3],
             voters: None,
         }
@@ -55,8 +58,10 @@ impl Setting {
             self.now.mono_us += 10_000;
             for (at, says) in (0..).zip(self.says) {
                 let Some((state, us, origin)) = says else { continue };
+                let unheard_ms = self.upload_unheard_ms.filter(|_| at == 0);
                 let pong = Pong {
-                    sent_us: self.now.mono_us - us,
+                    sent_us: if unheard_ms.is_some() { 0 } else { self.now.mono_us - us },
+                    unheard_ms: unheard_ms.unwrap_or(0),
                     state: Some(state),
                     origin: origin.into(),
                     oldest_seq: self.oldest_seqs[at as usize],
@@ -192,4 +197,41 @@ fn a_preference_waits_for_long_commits_and_a_failure_does_not() {
     setting.commit_bytes = COMMIT_BYTES_THAT_STAY;
     setting.says[1] = None;
     assert_eq!(setting.after(2000), Some(0));
+}
+
+/// A proxy whose node has been reading a commit for a minute.
+fn long_upload() -> Setting {
+    let mut setting = Setting::new([(SLAVE, 200), (SLAVE, 200), (MASTER, 200)], None);
+    assert_eq!(setting.after(100), Some(0));
+    setting.nodes.on_client_commit(setting.now);
+    (setting.waits, setting.upload_unheard_ms) = (true, Some(0));
+    assert_eq!(setting.after(60_000), Some(0));
+    assert!(!setting.nodes.awaited_answers.is_data_overdue());
+    setting
+}
+
+#[test]
+fn a_node_owes_an_answer_only_from_the_end_of_the_upload() {
+    let mut setting = long_upload();
+    setting.upload_unheard_ms = None;
+    setting.nodes.last_commit_time = None;
+    // The pings that have waited behind the upload are answered at once.
+    let (now, state) = (setting.now, Some(SLAVE));
+    for sent_us in (now.mono_us - 60_000_000..now.mono_us).step_by(100_000) {
+        let pong = Pong { sent_us, state, origin: "ours".into(), ..Pong::default() };
+        setting.nodes.on_pong(LinkId(0), pong, now);
+    }
+    assert_eq!([800, 400].map(|ms| setting.after(ms)), [Some(0), Some(1)]);
+}
+
+#[test]
+fn a_node_that_freezes_or_gets_nothing_is_left_during_an_upload() {
+    let mut frozen = long_upload();
+    frozen.says[0] = None;
+    assert_eq!([NODE_SILENT_MS - 10, 10].map(|ms| frozen.after(ms)), [Some(0), Some(2)]);
+    let mut cut_off = long_upload();
+    cut_off.upload_unheard_ms = Some(2 * NODE_SILENT_MS - 1);
+    assert_eq!(cut_off.after(10), Some(0));
+    cut_off.upload_unheard_ms = Some(2 * NODE_SILENT_MS);
+    assert_eq!(cut_off.after(10), Some(2));
 }
