@@ -57,6 +57,10 @@ impl World {
         self.hosts[node].checked = Some(checked);
         self.hosts[node].disk = Some(disk.clone());
         let usual = match self.options.physics {
+            Some(_) if self.scenario.is_some() => {
+                let wait_max_ms = self.options.wait_max_ms;
+                ThroughputLimits::limits(Limits { wait_max_ms, ..Limits::default() })
+            }
             Some(_) => ThroughputLimits::limits(Limits::default()),
             None => Limits {
                 wait_max_ms: self.options.wait_max_ms,
