@@ -7,6 +7,7 @@ use crate::admin::advice::{Advice, advise_on_endless_pack};
 use crate::admin::model::NodeStatus;
 use crate::admin::render::glance::recent_latency_ms;
 use crate::admin::render::{format_ms_whole, milliseconds};
+use crate::admin::status::catch_up::awaited_voter;
 use crate::durus::COMMITS_IN_MEMORY;
 use crate::durus::memory::describe_oversized;
 use crate::next_step::ctl;
@@ -38,8 +39,14 @@ pub(super) fn find_slow_pack(facts: &Facts<'_>) -> Vec<Finding> {
 
 /// One finding for each node, since a subject occurs only once in a kind.
 pub(super) fn find_outrun_work(facts: &Facts<'_>) -> Vec<Finding> {
+    // The rates are those of the last minute. No client writes while commits wait.
+    let awaited = awaited_voter(facts.view).map(|(id, _)| id.0);
     let findings = facts.view.fresh_beats().filter_map(|(member, beat)| {
-        let outrun = beat.outrun.as_ref().or(beat.report().outruns.first())?;
+        let outrun = beat
+            .outrun
+            .as_ref()
+            .filter(|_| awaited != Some(member.id))
+            .or(beat.report().outruns.first())?;
         let slow_part = CatchUp::measured(beat).backlog().map(|backlog| backlog.slow_part);
         Some(describe_outrun(&member.name, outrun, slow_part).about(&member.name))
     });

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use packmaster_proto::control::proxy_trouble::Cause;
 
 use super::{Facts, Finding};
-use crate::admin::model::Verdict;
+use crate::admin::model::{Certainty, Verdict};
 use crate::next_step::run;
 
 /// The names of the proxies that cannot serve, each with its cause. A proxy reports to all nodes, and is listed once.
@@ -30,8 +30,12 @@ pub(super) fn find_proxies_not_ready(facts: &Facts<'_>) -> Vec<Finding> {
             Cause::OtherCause => "",
             Cause::Silent | Cause::FormerVoters => return None,
         };
-        let advice = "shows how the proxy sees each node. If the cluster is available, check the firewalls and the MTU \
-            between that host and the nodes";
+        let advice = if facts.claims.takes_commits == Certainty::Disproved {
+            "shows how the proxy sees each node. It serves again when the cluster is available"
+        } else {
+            "shows how the proxy sees each node. If the cluster is available, check the firewalls and the MTU between \
+             that host and the nodes"
+        };
         Some(proxy_finding(name, format!("The proxy {name} cannot serve{why}."), advice))
     };
     trouble_cause_by_proxy(facts).into_iter().filter_map(finding).collect()

@@ -1,6 +1,5 @@
 //! What the status says about nodes that need time to catch up (`policy::catch_up`).
 
-use packmaster_proto::control::Beat;
 use serde::{Deserialize, Serialize};
 
 use crate::admin::view::ClusterView;
@@ -34,7 +33,8 @@ pub enum CatchUpState {
 
 pub(super) fn catch_up_status(view: &ClusterView) -> Vec<CatchUpStatus> {
     let row = |id: NodeId| {
-        let value = view.catch_up(id);
+        let lagging = of_follower(view, id).filter(|value| !value.is_current());
+        let value = lagging.unwrap_or(view.catch_up(id));
         let state = match value {
             CatchUp::Current { .. } => CatchUpState::Current,
             CatchUp::CatchingUp(_) => CatchUpState::CatchingUp,
@@ -53,23 +53,28 @@ pub(super) fn catch_up_status(view: &ClusterView) -> Vec<CatchUpStatus> {
     view.data_members().map(|member| row(NodeId(member.id))).collect()
 }
 
+/// The value of the elected master, or of a node that follows it. Unlike `ClusterView::catch_up`, this also exists
+/// before the master serves, and while a write takes so long that the node counts as failing.
+fn of_follower(view: &ClusterView, id: NodeId) -> Option<CatchUp> {
+    let in_epoch = |id| {
+        view.fresh_beat(id).filter(|beat| beat.takes_part && beat.promised == view.state.epoch)
+    };
+    let master = NodeId(view.mastership()?.master);
+    let beat = in_epoch(master).and(in_epoch(id))?;
+    let follows = id == master || (beat.in_step && view.stalled_from_master(id).is_none());
+    follows.then(|| CatchUp::measured(beat))
+}
+
 /// The voter that commits wait for because it catches up, also in an epoch that cannot open without it. If they need
 /// several, the one that takes longest. None if enough voters are current, or too few follow at all.
 pub(in crate::admin) fn awaited_voter(view: &ClusterView) -> Option<(NodeId, Backlog)> {
-    let master = NodeId(view.mastership()?.master);
-    let is_in_epoch = |beat: &&Beat| beat.takes_part && beat.promised == view.state.epoch;
-    let is_open = view.fresh_beat(master).filter(is_in_epoch)?.open;
-    let needed = match view.durability() {
-        Durability::Local if is_open => return None,
-        Durability::All if is_open => view.voters().len(),
-        _ => view.majority(),
+    let needed = match view.serving_master().map(|_| view.durability()) {
+        Some(Durability::Local) => return None,
+        Some(Durability::All) => view.voters().len(),
+        Some(Durability::Majority) | None => view.majority(),
     };
-    let backlog_of_follower = |id: NodeId| {
-        let beat = view.fresh_beat(id).filter(is_in_epoch)?;
-        let follows = id == master || (beat.in_step && view.stalled_from_master(id).is_none());
-        follows.then(|| (id, CatchUp::measured(beat).backlog()))
-    };
-    let mut followers = Vec::from_iter(view.voters().into_iter().filter_map(backlog_of_follower));
+    let with_backlog = |id: NodeId| Some((id, of_follower(view, id)?.backlog()));
+    let mut followers = Vec::from_iter(view.voters().into_iter().filter_map(with_backlog));
     followers.sort_by_key(|(_, backlog)| backlog.map(|it| it.needs_ms.unwrap_or(u64::MAX)));
     let (id, backlog) = *followers.get(needed.checked_sub(1)?)?;
     Some((id, backlog?)).filter(|_| !mutant!(WaitForCatchUpUntold))

@@ -4,8 +4,8 @@
 //! as long as the cut lasts. So a node also needs recent proof, by heartbeats in both directions, that its master and a
 //! majority of the data voters hear each other. Witnesses do not count, since commits do not need them.
 //!
-//! A slave also fails for its own lag, once that has lasted some seconds. The master never does, so that a load balancer
-//! keeps a node.
+//! A slave also fails for its own lag, once that has lasted some seconds. The master never does, so that a load
+//! balancer keeps a node.
 //!
 //! Safety depends on none of this: a master without a majority commits nothing, whatever its pages say.
 

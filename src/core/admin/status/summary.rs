@@ -349,7 +349,11 @@ fn unavailable_summary(summary: &Summary<'_>) -> (&'static str, String) {
     }
     if let Some((node, backlog)) = catch_up::awaited_voter(view) {
         let (waits, data) = (catch_up::wait_text(view, node, &backlog), summary.data_sentence());
-        return ("Unavailable: ", format!("commits {waits}. They resume by themselves. {data}"));
+        let outlook = match view.beat(node).map(|beat| beat.failing.as_str()) {
+            None | Some("") => "They resume by themselves".to_owned(),
+            Some(why) => format!("That is uncertain, since {why}"),
+        };
+        return ("Unavailable: ", format!("commits {waits}. {outlook}. {data}"));
     }
     let now = &status.durability_now;
     if !now.waits_for.is_empty() && view.in_sync_voters().len() >= view.majority() {

@@ -115,7 +115,8 @@ fn commits_that_wait_for_a_voter_are_told_with_the_time_left() {
         (edit(&mut view, 1).open, edit(&mut view, 2).open) = (false, true);
         set_up(&mut view);
         lag(&mut view, 3);
-        let StatusReport { status: told, claims, .. } = report(&view);
+        let StatusReport { status: told, claims, catch_up, .. } = report(&view);
+        assert_eq!(catch_up[2].seconds, Some(33.0));
         let expected =
             "Unavailable: commits wait for n3, which has to catch up (25.0 MiB, about 33 s).";
         assert!(told.summary.starts_with(expected), "{}", told.summary);
