@@ -228,7 +228,9 @@ pub(in crate::ctl) fn run(
 }
 
 fn is_in_sync_in_role(node: &str) -> impl Fn(&Status) -> bool {
-    move |status| status.node(node).is_some_and(NodeStatus::has_its_role)
+    move |status| {
+        status.node(node).is_some_and(NodeStatus::has_its_role) && !status.is_unready_for_lag(node)
+    }
 }
 
 fn remove_member(

@@ -2,7 +2,7 @@
 //!
 //! The simulated cluster gets the members, time limits and settings of the live one, and is brought to the same master,
 //! Raft leader, pauses and absent nodes. Its database is tiny, so nothing is predicted that depends on the size of the
-//! file.
+//! file, and a slave that is not current counts as absent.
 
 mod client;
 mod world;
@@ -12,8 +12,9 @@ use std::time::{Duration, UNIX_EPOCH};
 use anyhow::{Context, ensure};
 use packmaster_core::admin::listings::config::{ConfigListing, Setting};
 use packmaster_core::admin::listings::history::{Decision, History};
-use packmaster_core::admin::model::Status;
+use packmaster_core::admin::model::{Status, StatusReport};
 use packmaster_core::admin::render::milliseconds;
+use packmaster_core::admin::status::catch_up::CatchUpStatus;
 use packmaster_core::control::DecisionKind;
 use packmaster_core::replication::quorum::Durability;
 use packmaster_proto::admin;
@@ -23,6 +24,7 @@ use world::{SimulatedCluster, SimulatedDelays};
 
 use super::history::time_of;
 use super::record::require_member;
+use super::status::fetch_status;
 use crate::client::{Client, Failure, refused};
 use crate::ctl::CtlOutput;
 
@@ -84,7 +86,7 @@ struct Forecast {
 }
 
 pub(in crate::ctl) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
-    let live = client.status()?;
+    let (StatusReport { status: live, catch_up, .. }, _) = fetch_status(client)?;
     let names = match &args.event {
         WhatIfScenario::Kill { names } | WhatIfScenario::Cut { names } => &names[..],
         WhatIfScenario::Pack => &[],
@@ -96,7 +98,7 @@ pub(in crate::ctl) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Fai
     let delays =
         SimulatedDelays { disk_sync_us: us(args.sync), one_way_us: us(args.round_trip / 2) };
     let mut world = SimulatedCluster::new(&live, &timing, delays);
-    let absent = mirror_live_cluster(&mut world, &live, &settings).map_err(|why| {
+    let absent = mirror_live_cluster(&mut world, &live, &catch_up, &settings).map_err(|why| {
         refused(format!(
             "the present state cannot be simulated: {why:#}. See `packmaster ctl status`"
         ))
@@ -114,6 +116,7 @@ pub(in crate::ctl) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Fai
 fn mirror_live_cluster(
     world: &mut SimulatedCluster,
     live: &Status,
+    catch_up: &[CatchUpStatus],
     settings: &ConfigListing,
 ) -> anyhow::Result<Vec<String>> {
     let leaders = live.master.clone().zip(live.raft_leader.as_ref());
@@ -146,6 +149,19 @@ fn mirror_live_cluster(
         if !node.answering || (!node.in_step && !is_cut(&node.name)) {
             world.kill_node(world.node_index(&node.name));
             assumed.push(format!("{} stays away ({})", node.name, node.state_in_words()));
+        }
+    }
+    for CatchUpStatus { name, seconds, .. } in catch_up.iter().filter(|row| row.slow_part.is_some())
+    {
+        let time =
+            seconds.map_or("an unknown time".into(), |seconds| format!("about {seconds:.0} s"));
+        if live.master.as_ref() == Some(name) {
+            assumed.push(format!("the disk of {name} has caught up, for which it needs {time}"));
+        } else {
+            world.kill_node(world.node_index(name));
+            assumed.push(format!(
+                "{name} stays away; it would really count after {time}, when it has caught up"
+            ));
         }
     }
     for [one, other] in &live.broken_links {

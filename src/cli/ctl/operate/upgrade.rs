@@ -63,7 +63,10 @@ pub(in crate::ctl) fn run(client: &Client, Verb::Check: &Verb) -> Result<CtlOutp
 /// The check often asks a just restarted node that has not heard the others or caught up.
 fn is_settling(status: &Status) -> bool {
     status.verdict == Verdict::Unavailable
-        || status.nodes.iter().any(|node| node.answering && !node.in_step)
+        || status
+            .nodes
+            .iter()
+            .any(|node| node.answering && (!node.in_step || status.is_unready_for_lag(&node.name)))
 }
 
 fn check_upgrade(status: &Status, proxies: &[ProxyVersion], program: &str) -> UpgradeCheckReport {
