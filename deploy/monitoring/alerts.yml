@@ -9,7 +9,7 @@ groups:
   - name: packmaster
     rules:
       - alert: PackmasterUnavailable
-        # problems: unavailable
+        # problems: commits_wait_for_catch_up, unavailable
         # All nodes say so; or the master of the newest epoch does; or a node with clients does, and nothing is committed.
         expr: |
           (
@@ -41,7 +41,8 @@ groups:
         # proxy_not_ready counts here too, because many proxies are not scraped.
         expr: |
           max by (job, code, severity, subject) (packmaster_problem{severity!="info",
-            code!~"unavailable|no_raft_leader|link_broken|failover_paused|learner_not_in_sync",
+            code!~"unavailable|commits_wait_for_catch_up",
+            code!~"no_raft_leader|link_broken|failover_paused|learner_not_in_sync",
             code!~"node_down|node_not_in_sync|node_failing|node_quarantined",
             code!~"disk_full|no_space_for_pack|disk_slow|pack_interrupted|pack_slow",
             code!~"file_damaged|data_file_removed|transactions_lost|backup_old",

@@ -5,6 +5,7 @@ pub mod damaged_garbage;
 pub mod displaced;
 pub mod durability;
 pub mod failover;
+pub mod lagging;
 pub mod late_commands;
 pub mod lost_files;
 pub mod real_faults;
