@@ -389,7 +389,8 @@ impl Core {
 
     fn poll_proxies(&mut self) {
         let is_serving = self.clients.is_serving();
-        self.proxies.poll(is_serving, self.clients.is_sampling_activity(), &mut self.cx);
+        let lags = self.heartbeat_sender.has_lasting_lag();
+        self.proxies.poll(is_serving, self.clients.is_sampling_activity(), lags, &mut self.cx);
     }
 
     fn poll_controller(&mut self) {

@@ -115,6 +115,8 @@ enum NodeSuitability {
     Drained,
     /// The node was slow or has failed, and is avoided until this time.
     Avoided(u64),
+    /// Syncs would wait until the node has caught up.
+    Lagging,
     NoMaster,
     NotServing,
     Silent,
@@ -130,6 +132,7 @@ impl NodeSuitability {
             NodeSuitability::Fit => READY_STATE,
             NodeSuitability::Drained => "drained",
             NodeSuitability::Avoided(_) => "was slow or failed",
+            NodeSuitability::Lagging => "has to catch up",
             NodeSuitability::NoMaster => "has no master",
             NodeSuitability::NotServing => "does not serve",
             NodeSuitability::Silent => "silent",
@@ -402,6 +405,7 @@ impl NodeSelector {
             state if !state.hears_master || state.epoch < self.newest_epoch.0 => {
                 NodeSuitability::NoMaster
             }
+            state if state.lags && !mutant!(ProxyStaysWithLaggard) => NodeSuitability::Lagging,
             _ if now.mono_us < node.avoided_until_us => {
                 NodeSuitability::Avoided(node.avoided_until_us)
             }

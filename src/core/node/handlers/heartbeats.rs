@@ -202,6 +202,11 @@ impl HeartbeatSender {
         self.chases.fill_heartbeat(beat);
     }
 
+    /// Whether this node has not been current for some seconds, or not since it began to follow.
+    pub fn has_lasting_lag(&self) -> bool {
+        self.chases.has_lasting_lag()
+    }
+
     /// Whether the next heartbeat has a report. If so, brings this handler's part of it up to date.
     pub fn prepare_report_if_due(&mut self, cx: &mut Context) -> bool {
         let is_due = self.is_report_due(cx);

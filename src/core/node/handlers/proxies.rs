@@ -256,13 +256,14 @@ impl ConnectedProxies {
         }
     }
 
-    /// Called at the end of every step. `serving`: whether this node serves its own clients; `counts`: for `ctl top`.
-    pub fn poll(&mut self, serving: bool, counts: bool, cx: &mut Context) {
+    /// Called at the end of every step. `serving`: whether this node serves its own clients; `counts`: for `ctl top`;
+    /// `lags`: whether it has not been current for some seconds.
+    pub fn poll(&mut self, serving: bool, counts: bool, lags: bool, cx: &mut Context) {
         self.snapshots_from_seq.retain(|_, (_, at)| cx.now.since_ms(*at) < LINK_SILENT_MS);
         if self.links.is_empty() {
             return;
         }
-        let state = node_state_for_proxies(serving, counts, cx);
+        let state = node_state_for_proxies(serving, counts, lags, cx);
         let present = (state, feed::newest_seq_for_proxies(cx), cx.control.applied());
         let before = std::mem::replace(&mut self.state_at_last_poll, present);
         if before == self.state_at_last_poll && cx.now.mono_us < self.next_poll_us {
@@ -355,11 +356,12 @@ impl ConnectedProxies {
     }
 }
 
-fn node_state_for_proxies(serving: bool, counts: bool, cx: &Context) -> NodeState {
+fn node_state_for_proxies(serving: bool, counts: bool, lags: bool, cx: &Context) -> NodeState {
     let me = cx.setup.id;
     let master = peers::followed_master(cx);
     let voters = cx.control.mastership().map_or(&[][..], |elected| &elected.voters);
     let is_voter = voters.contains(&me) || mutant!(LearnerConfirms);
+    let is_master = master.is_some_and(|(_, id)| id == me);
     NodeState {
         confirms: is_voter && master.is_some_and(|(epoch, _)| voter::may_confirm_epoch(epoch, cx)),
         majority: majority(voters.len()) as u32,
@@ -369,7 +371,8 @@ fn node_state_for_proxies(serving: bool, counts: bool, cx: &Context) -> NodeStat
             && local_file::has_elected_file(cx)
             && !cx.file.is_behind_for_lack_of_space(),
         hears_master: master.is_some_and(|(_, id)| peers::is_master_reachable(id, cx)),
-        is_master: master.is_some_and(|(_, id)| id == me),
+        is_master,
+        lags: lags && master.is_some() && !is_master,
         drained: cx.control.sends_clients_away(me) || cx.shutdown.is_stop_requested(),
         counts,
     }

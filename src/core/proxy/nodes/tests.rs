@@ -14,6 +14,7 @@ const SLAVE: NodeState = NodeState {
     counts: false,
     confirms: true,
     majority: 2,
+    lags: false,
 };
 const MASTER: NodeState = NodeState { is_master: true, ..SLAVE };
 
@@ -91,6 +92,16 @@ fn the_own_host_comes_first_then_the_nearest_then_a_slave() {
     assert_eq!(chosen([(MASTER, 200), (SLAVE, 9000), (SLAVE, 300)], None), Some(2));
     assert_eq!(chosen([(SLAVE, 9000), (MASTER, 200), (SLAVE, 9000)], None), Some(1));
     assert_eq!(chosen([(SLAVE, 200), (SLAVE, 200), (MASTER, 2000)], Some(2)), Some(2));
+}
+
+#[test]
+fn a_node_that_lags_is_left_even_on_the_own_host_until_it_has_caught_up() {
+    let mut setting = Setting::new([(SLAVE, 100), (MASTER, 9000), (SLAVE, 9000)], Some(0));
+    assert_eq!(setting.after(2000), Some(0));
+    setting.says[0] = Some((NodeState { lags: true, ..SLAVE }, 100, "ours"));
+    assert_eq!((setting.after(NODE_UNFIT_MS + 20), setting.after(60_000)), (Some(2), Some(2)));
+    setting.says[0] = Some((SLAVE, 100, "ours"));
+    assert_eq!(setting.after(NODE_BETTER_MS + 20), Some(0));
 }
 
 #[test]

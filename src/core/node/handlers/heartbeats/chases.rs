@@ -67,6 +67,10 @@ impl Chases {
         beat.pace_bytes = self.catch_up.pace_bytes();
     }
 
+    pub fn has_lasting_lag(&self) -> bool {
+        self.catch_up.report().is_lasting
+    }
+
     fn measure_catch_up(&mut self, own: &Beat, cx: &Context) {
         let goal = peers::catch_up_goal(cx).filter(|_| !members::is_witness(cx));
         self.catch_up.observe(own, goal.map(|goal| goal.max(Goal::of(own))), cx.now);
