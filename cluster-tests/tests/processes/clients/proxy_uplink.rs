@@ -27,6 +27,7 @@ fn a_large_commit_crosses_a_slow_uplink_once() {
     let lines = Lines::open(&ways, Duration::ZERO);
     let entrances = ways.each_ref().map(|way| way.entrance);
     let proxy = Proxy::launch_with_nodes(&cluster, Command::new(packmaster()), &entrances, &[]);
+    proxy.followed(&cluster);
     let mut client = connect(proxy.address);
     assert_eq!(client.new_oids(1).unwrap(), [0]);
     assert_eq!(client.commit(&[(0, record(0, b"small", &[]))]).unwrap(), Committed::Yes);
