@@ -40,6 +40,8 @@ const NEAR_US: u64 = 500;
 const COMMIT_BYTES_THAT_STAY: u64 = 1 << 20;
 /// The limit for silence doubles with each change of the node that does not help, at most this many times.
 const SILENT_TIMEOUT_DOUBLINGS_MAX: u32 = 2;
+/// The same for a node whose process runs. Every node needs one long step to read a long record.
+const BUSY_TIMEOUT_DOUBLINGS_MAX: u32 = 5;
 /// A transfer fills the buffers on its path, and a lost packet is then repeated only after a few times their delay.
 const QUEUEING_FACTOR: u64 = 3;
 const QUEUEING_MS_MAX: u64 = 2000;
@@ -417,7 +419,10 @@ impl NodeSelector {
     /// Whether nothing has arrived for too long at one of the two ends of the link.
     fn is_silent(&self, link: &NodeConnection, pong: &Pong, now: Now) -> bool {
         let AwaitedAnswerTimes { fruitless_switch_count, long_step_ms, .. } = self.awaited_answers;
-        let limit_ms = NODE_SILENT_MS << fruitless_switch_count.min(SILENT_TIMEOUT_DOUBLINGS_MAX);
+        let is_running = pong.sends_busy && now.since_ms(link.last_sign_of_life) < NODE_SILENT_MS;
+        let doublings_max =
+            if is_running { BUSY_TIMEOUT_DOUBLINGS_MAX } else { SILENT_TIMEOUT_DOUBLINGS_MAX };
+        let limit_ms = NODE_SILENT_MS << fruitless_switch_count.min(doublings_max);
         let core_silent_ms = now.since_ms(link.last_heard_time);
         let Some(transfer) = link.flow.transfer() else {
             return core_silent_ms.max(pong.unheard_ms) >= limit_ms + long_step_ms;
