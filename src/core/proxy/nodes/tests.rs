@@ -239,10 +239,10 @@ fn a_node_owes_an_answer_only_from_the_end_of_the_upload() {
 fn a_node_that_freezes_or_gets_nothing_is_left_during_an_upload() {
     let mut frozen = long_upload();
     frozen.says[0] = None;
-    assert_eq!([NODE_SILENT_MS - 10, 10].map(|ms| frozen.after(ms)), [Some(0), Some(2)]);
+    assert_eq!([NODE_SILENT_MS - 10, 10].map(|ms| frozen.after(ms)), [Some(0), Some(1)]);
     let mut cut_off = long_upload();
     cut_off.upload_unheard_ms = Some(2 * NODE_SILENT_MS - 1);
     assert_eq!(cut_off.after(10), Some(0));
     cut_off.upload_unheard_ms = Some(2 * NODE_SILENT_MS);
-    assert_eq!(cut_off.after(10), Some(2));
+    assert_eq!(cut_off.after(10), Some(1));
 }
