@@ -32,6 +32,7 @@ use packmaster_core::delays::SYNC_MS_MAX;
 use packmaster_proto::admin;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminReply, AdminRequest, Outcome, RefusalCode};
+use packmaster_proto::control::Hello;
 use packmaster_server::security::{Credentials, Stream};
 use packmaster_server::system::lock;
 use packmaster_server::telemetry::parse_status;
@@ -132,12 +133,22 @@ impl Client {
     /// Connects to `node`. A client with a certificate bypasses the relay, since the certificate may grant more rights
     /// than the user has on the local socket.
     pub(crate) fn greet(&self, node: &str, deadline: Instant) -> Result<Stream, GreetingError> {
+        self.greet_for_hello(node, deadline).map(|(stream, _)| stream)
+    }
+
+    /// Like `greet`, and also returns the hello. Through the relay, that is the hello of the node on this host, with
+    /// `node` in `relay_to`.
+    pub(crate) fn greet_for_hello(
+        &self,
+        node: &str,
+        deadline: Instant,
+    ) -> Result<(Stream, Hello), GreetingError> {
         let began = Instant::now();
         if self.credentials.is_empty()
             && let Some(socket) = &self.relay_socket
-            && let Some(stream) = greeting::connect_through_relay(socket, node, deadline)
+            && let Some(greeted) = greeting::connect_through_relay(socket, node, deadline)
         {
-            return Ok(stream);
+            return Ok(greeted);
         }
         // A node that does not relay says so at once. One that has tried in vain leaves a user who needs no
         // certificate.
@@ -147,7 +158,7 @@ impl Client {
                 "the node on this host has not reached it in time; the link may be slow or full"
                     .into(),
             )),
-            greeted => greeted.map(|(stream, _)| stream),
+            greeted => greeted,
         }
     }
 

@@ -186,11 +186,15 @@ pub(crate) fn greet(
 }
 
 /// A connection to the member at `node`, relayed by the local node at `socket`. `None` if that node does not relay.
-pub(super) fn connect_through_relay(socket: &str, node: &str, deadline: Instant) -> Option<Stream> {
+pub(super) fn connect_through_relay(
+    socket: &str,
+    node: &str,
+    deadline: Instant,
+) -> Option<(Stream, Hello)> {
     let patience = time_until(deadline).min(GREETING_TIMEOUT);
     let mut stream = connect_local_socket(socket, patience).ok()?;
     let answer = exchange_hellos_with_relay(&mut stream, node).ok()?;
-    (answer.relay_to == node).then_some(stream)
+    (answer.relay_to == node).then_some((stream, answer))
 }
 
 /// The hello of the local node at this socket, even if the node refuses this user.

@@ -25,6 +25,7 @@ use packmaster_server::security::{SecurityError, TlsOption};
 use remote::RemoteSource;
 use serde_json::json;
 
+use crate::client::Client;
 use crate::tools::archive::{
     self, ArchiveEncryptionKeys, FolderUpToPiece, Reader, RestorePoint, SecretKeyFileArg,
 };
@@ -337,8 +338,10 @@ fn connect_to_source(args: &Args) -> Result<SharedSource, SourceError> {
         }
         let credentials = args.tls.credentials().map_err(refused)?;
         let patience = if args.follow { GIVEN_NODES_WAIT_MAX } else { Duration::ZERO };
-        let nodes = ClusterSource::new(addresses, credentials, args.allow_stale)
-            .with_wait_for_given_nodes(patience);
+        // The source has its own time limits.
+        let client = Client::new(addresses, Duration::ZERO).with(credentials);
+        let nodes =
+            ClusterSource::new(client, args.allow_stale).with_wait_for_given_nodes(patience);
         return Ok(Arc::new(Mutex::new(nodes)));
     }
     let Some(host) = &args.host else {

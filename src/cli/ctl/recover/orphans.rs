@@ -370,7 +370,7 @@ struct OrphanedTailSource {
 
 impl OrphanedTailSource {
     fn new(client: &Client, address: &str, cut: &OrphanFileHeader, tail: &[u8]) -> Result<Self> {
-        let mut remote_source = RemoteSource::connect_as(&client.only(address), address)?;
+        let mut remote_source = RemoteSource::connect_to_node(client, address)?;
         // The chain of the data that was cut off verifies the bytes before it, so no majority is needed.
         remote_source.allow_stale = true;
         let files = remote_source.files()?;

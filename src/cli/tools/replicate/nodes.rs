@@ -9,14 +9,16 @@ use std::net::IpAddr;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
+use packmaster_core::admin::model::words::NodeRole;
+use packmaster_core::admin::problems::DIRECTORY_COPIED_CODE;
 use packmaster_core::control::Role;
 use packmaster_core::replica::{FileOffer, Origin, Provenance, Source, SourceError};
 use packmaster_core::types::Chain;
 use packmaster_proto::control::Hello;
 use packmaster_server::config::host_and_port;
-use packmaster_server::security::Credentials;
 
 use super::remote::RemoteSource;
+use crate::client::{Client, is_unix_socket};
 use crate::tools::last::LastTransaction;
 
 type Result<T, E = SourceError> = std::result::Result<T, E>;
@@ -26,16 +28,14 @@ mod old_version;
 mod tests;
 
 /// A cluster as a source. Each list of files may come from another node; reads go to the node of the last list.
-#[derive(Default)]
 pub struct ClusterSource {
-    /// Peer addresses that the user has named.
-    given_addresses: Vec<String>,
+    /// Has the addresses that the user has named, and makes the connections.
+    client: Client,
     /// Peer addresses of the members with data, as a node of this cluster has named them.
     discovered_addresses: Vec<String>,
     cluster_origin_id: Option<Origin>,
     /// Addresses that have failed, the most recent last. They are tried after the others.
     failed_addresses: Vec<String>,
-    credentials: Credentials,
     allow_stale: bool,
     /// For this long after a given node has listed its files, no other address is tried.
     given_nodes_only_period: Duration,
@@ -73,8 +73,18 @@ type ListedNode = (SourceNode, NodeListing);
 
 impl ClusterSource {
     /// With `allow_stale`, the node with the most data is used if no node can confirm its files with a majority.
-    pub fn new(given_addresses: Vec<String>, credentials: Credentials, allow_stale: bool) -> Self {
-        ClusterSource { given_addresses, credentials, allow_stale, ..ClusterSource::default() }
+    pub fn new(client: Client, allow_stale: bool) -> Self {
+        ClusterSource {
+            client,
+            discovered_addresses: Vec::new(),
+            cluster_origin_id: None,
+            failed_addresses: Vec::new(),
+            allow_stale,
+            given_nodes_only_period: Duration::ZERO,
+            given_node_listed_at: None,
+            connected_node: None,
+            last_listing_provenance: None,
+        }
     }
 
     /// Tries learned addresses only when the given nodes have offered nothing for this long. They were chosen for a
@@ -86,7 +96,7 @@ impl ClusterSource {
     /// As `Source::files`, with the details of a failure.
     pub fn list_files_of_usable_node(&mut self) -> Result<Vec<FileOffer>, NoSourceNodeError> {
         if let Some(node) = &mut self.connected_node {
-            match node.list_files(&self.credentials, false) {
+            match node.list_files(&self.client, false) {
                 Ok(listing) => return Ok(self.adopt_listing(listing)),
                 // This node may still be the one with the most data.
                 Err(_) if self.allow_stale => self.connected_node = None,
@@ -107,7 +117,7 @@ impl ClusterSource {
     }
 
     pub fn known_node_count(&self) -> usize {
-        self.given_addresses.len().max(self.discovered_addresses.len())
+        self.client.nodes().len().max(self.discovered_addresses.len())
     }
 
     fn adopt_listing(&mut self, listing: NodeListing) -> Vec<FileOffer> {
@@ -122,7 +132,7 @@ impl ClusterSource {
             }
         }
         let node = self.connected_node.as_ref();
-        if node.is_some_and(|node| self.given_addresses.contains(&node.address)) {
+        if node.is_some_and(|node| self.client.nodes().contains(&node.address)) {
             self.given_node_listed_at = Some(Instant::now());
         }
         self.last_listing_provenance = Some(provenance);
@@ -139,30 +149,30 @@ impl ClusterSource {
         let mut has_met_own = false;
         while let Some(address) = self.next_untried_address(&tried) {
             tried.push(address.clone());
-            let mut node = match SourceNode::connect(&address, &self.credentials) {
+            let mut node = match SourceNode::connect(&address, &self.client) {
                 Ok(node) => node,
                 Err(error) => {
-                    no_node.was_access_refused |= self.given_addresses.contains(&address)
+                    no_node.was_access_refused |= self.client.nodes().contains(&address)
                         && matches!(error, SourceError::Refused(_));
                     no_node.failure_messages.push(error.to_string());
                     continue;
                 }
             };
             let hello = &node.remote.received_hello;
-            // One node may have several addresses.
-            if !met.insert((hello.node, hello.boot)) {
+            // One node may have several addresses. A relayed connection has the hello of the relay.
+            if hello.relay_to.is_empty() && !met.insert((hello.node, hello.boot)) {
                 continue;
             }
             self.learn_members_from_hello(&address, hello);
             has_met_own |= self.cluster_origin_id.is_some()
                 && cluster_origin_of(hello) == self.cluster_origin_id;
-            let listed = node.list_files(&self.credentials, false);
+            let listed = node.list_files(&self.client, false);
             no_node.was_any_node_reached |= !node.remote.was_refused_for_role;
             match listed {
                 Ok(listing) if self.is_from_same_cluster(&listing) => return Ok((node, listing)),
                 Ok(listing) => {
                     no_node.failure_messages.push(format!("{address}: belongs to another cluster"));
-                    if self.given_addresses.contains(&address) {
+                    if self.client.nodes().contains(&address) {
                         other_database.get_or_insert((node, listing));
                     }
                 }
@@ -174,6 +184,9 @@ impl ClusterSource {
                 }
                 Err(error) => {
                     no_node.failure_messages.push(error.to_string());
+                    if !self.allow_stale {
+                        self.learn_members_from_status(&mut node);
+                    }
                     unconfirmed.push(address);
                 }
             }
@@ -193,7 +206,7 @@ impl ClusterSource {
         let waits =
             last_listing.is_some_and(|listed| listed.elapsed() < self.given_nodes_only_period);
         let learned = if waits { &[][..] } else { &self.discovered_addresses };
-        let untried = self.given_addresses.iter().chain(learned).filter(|at| !tried.contains(at));
+        let untried = self.client.nodes().iter().chain(learned).filter(|at| !tried.contains(at));
         let failure_rank =
             |at: &&String| self.failed_addresses.iter().position(|failed| failed == *at);
         untried.min_by_key(failure_rank).cloned()
@@ -211,6 +224,22 @@ impl ClusterSource {
         }
     }
 
+    /// The hello on a node's Unix socket names no members, so a node that lists no files there is asked for them.
+    fn learn_members_from_status(&mut self, node: &mut SourceNode) {
+        if !is_unix_socket(&node.address) || !self.discovered_addresses.is_empty() {
+            return;
+        }
+        let Ok(status) = node.remote.fetch_cluster_status() else { return };
+        // The members of a copied directory are those of its original, which is another database.
+        let is_copy = status.problems.iter().any(|problem| problem.code == DIRECTORY_COPIED_CODE);
+        if self.cluster_origin_id.is_some() && !is_copy {
+            let others = status.nodes.iter().filter(|row| row.name != status.answered_by);
+            let with_data = others.filter(|row| !row.is(NodeRole::Witness));
+            self.discovered_addresses =
+                peers_valid_from_here(&node.address, with_data.map(|row| &row.addresses.peer));
+        }
+    }
+
     fn is_from_same_cluster(&self, listing: &NodeListing) -> bool {
         self.cluster_origin_id.is_none() || listing.provenance.origin == self.cluster_origin_id
     }
@@ -220,9 +249,9 @@ impl ClusterSource {
         let mut no_node = NoSourceNodeError { was_any_node_reached: true, ..Default::default() };
         let mut found = Vec::new();
         for address in addresses {
-            let connected = SourceNode::connect(address, &self.credentials);
+            let connected = SourceNode::connect(address, &self.client);
             let listed = connected.and_then(|mut node| {
-                let listing = node.list_files(&self.credentials, true)?;
+                let listing = node.list_files(&self.client, true)?;
                 let newest = &listing.files[0];
                 let last = LastTransaction::read_from_source(&mut node.remote, newest, newest.len)?;
                 let is_readable = !self.failed_addresses.contains(address);
@@ -233,7 +262,7 @@ impl ClusterSource {
                 Ok((.., listing))
                     if !self.is_from_same_cluster(&listing)
                         && (listing.provenance.origin.is_some()
-                            || !self.given_addresses.contains(address)) =>
+                            || !self.client.nodes().contains(address)) =>
                 {
                     no_node.failure_messages.push(format!("{address}: belongs to another cluster"));
                 }
@@ -258,19 +287,19 @@ impl ClusterSource {
 }
 
 impl SourceNode {
-    fn connect(address: &str, credentials: &Credentials) -> Result<SourceNode> {
-        let remote = RemoteSource::connect_to_node(address, credentials)?;
+    fn connect(address: &str, client: &Client) -> Result<SourceNode> {
+        let remote = RemoteSource::connect_to_node(client, address)?;
         Ok(SourceNode { address: address.to_owned(), remote, others: Default::default() })
     }
 
     /// Lists the node's files, at least one. A majority has confirmed the list, unless `allow_stale` is set.
-    fn list_files(&mut self, credentials: &Credentials, allow_stale: bool) -> Result<NodeListing> {
+    fn list_files(&mut self, client: &Client, allow_stale: bool) -> Result<NodeListing> {
         self.remote.allow_stale = allow_stale;
         let files = self.remote.files()?;
         let listing = match self.remote.provenance() {
             Some(provenance) => NodeListing { files, provenance },
             None if allow_stale => old_version::list_unconfirmed_files(self)?,
-            None => old_version::list_majority_confirmed_files(self, credentials)?,
+            None => old_version::list_majority_confirmed_files(self, client)?,
         };
         if listing.files.is_empty() {
             return Err(self.remote.source_lost_error("has no file"));
@@ -292,7 +321,7 @@ fn peers_valid_from_here<'a>(
     informant: &str,
     peers: impl Iterator<Item = &'a String>,
 ) -> Vec<String> {
-    let is_informant_local = informant.starts_with('/') || is_loopback(informant);
+    let is_informant_local = is_unix_socket(informant) || is_loopback(informant);
     let peers = peers.filter(|peer| host_and_port(peer).is_some());
     peers.filter(|peer| is_informant_local || !is_loopback(peer)).cloned().collect()
 }

@@ -23,7 +23,7 @@ use packmaster_proto::admin::{
     WaitFiles,
 };
 use packmaster_proto::control::Hello;
-use packmaster_server::security::{Credentials, Stream};
+use packmaster_server::security::Stream;
 
 use crate::client;
 use crate::client::GreetingError::{Failed, Starting, TurnedAway, Unreachable};
@@ -132,20 +132,13 @@ fn greeting_error(address: &str, error: client::GreetingError) -> SourceError {
 }
 
 impl RemoteSource {
-    /// Connects to a node, by its peer address.
-    pub fn connect_to_node(address: &str, credentials: &Credentials) -> Result<RemoteSource> {
-        let greeted = client::greet(address, Instant::now() + HELLO_TIMEOUT, credentials);
+    /// Connects to a node, by its peer address. Without a certificate, a client of a node on this host connects through
+    /// that node.
+    pub fn connect_to_node(client: &client::Client, address: &str) -> Result<RemoteSource> {
+        let greeted = client.only(address).greet_for_hello(address, Instant::now() + HELLO_TIMEOUT);
         let (stream, received_hello) = greeted.map_err(|why| greeting_error(address, why))?;
         let source = RemoteSource::from_transport(Transport::Node(stream), address);
         Ok(RemoteSource { received_hello, ..source })
-    }
-
-    /// Connects to a node as this client would. Without a certificate, that is through the node of this host.
-    pub fn connect_as(client: &client::Client, address: &str) -> Result<RemoteSource> {
-        let stream = client
-            .greet(address, Instant::now() + HELLO_TIMEOUT)
-            .map_err(|why| greeting_error(address, why))?;
-        Ok(RemoteSource::from_transport(Transport::Node(stream), address))
     }
 
     /// Opens a file on another host. `ssh` is the system's command with its options, and `packmaster` the command to

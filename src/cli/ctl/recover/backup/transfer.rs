@@ -74,8 +74,7 @@ enum AttemptError {
 impl<'a> BackupTransfer<'a> {
     pub fn new(client: &'a Client, wanted: WantedStateArgs) -> BackupTransfer<'a> {
         let WantedStateArgs { at, allow_stale } = wanted;
-        let source =
-            ClusterSource::new(client.nodes().to_vec(), client.credentials().clone(), allow_stale);
+        let source = ClusterSource::new(client.clone(), allow_stale);
         let cluster_source = Arc::new(Mutex::new(source));
         let (point_in_time, lack_of_space) = (at.requested_moment(), OnceCell::new());
         BackupTransfer { client, cluster_source, point_in_time, allow_stale, lack_of_space }

@@ -105,7 +105,7 @@ pub(super) fn analyse_undo(client: &Client, seq: Seq) -> Result<UndoAnalysis> {
 
 /// Returns the node's files from the newest back to the one that has transaction `seq`, and the newest generation.
 fn open_files_back_to_seq(client: &Client, seq: Seq) -> Result<(Vec<Arc<dyn DiskFile>>, u64)> {
-    let nodes = ClusterSource::new(client.nodes().to_vec(), client.credentials().clone(), false);
+    let nodes = ClusterSource::new(client.clone(), false);
     let nodes = Arc::new(Mutex::new(nodes));
     let offers = lock(&nodes)
         .list_files_of_usable_node()

@@ -12,9 +12,9 @@ use packmaster_core::admin::model::words::NodeRole;
 use packmaster_core::admin::model::{Status, Verdict};
 use packmaster_core::admin::render::shell::quoted;
 use packmaster_core::replica::{Origin, Provenance, Source, SourceError};
-use packmaster_server::security::Credentials;
 
 use super::{NodeListing, SourceNode, cluster_origin_of, peers_valid_from_here};
+use crate::client::Client;
 use crate::tools::replicate::remote::RemoteSource;
 
 /// How long a node may take to commit what the master has acknowledged, and how often it is asked.
@@ -26,10 +26,10 @@ pub(super) type MemberConnections = BTreeMap<String, RemoteSource>;
 
 pub(super) fn list_majority_confirmed_files(
     node: &mut SourceNode,
-    credentials: &Credentials,
+    client: &Client,
 ) -> Result<NodeListing, SourceError> {
     let mut status = node.remote.fetch_cluster_status()?;
-    let acknowledged = newest_acknowledged_seq(node, &status, credentials).map_err(|why| {
+    let acknowledged = newest_acknowledged_seq(node, &status, client).map_err(|why| {
         node.remote.source_lost_error(format!(
             "runs version 0.2.0 or older, so this command must ask the master and a majority itself, and {why} (an \
              upgraded node asks them on its own)"
@@ -73,10 +73,10 @@ pub(super) fn list_unconfirmed_files(node: &mut SourceNode) -> Result<NodeListin
 fn newest_acknowledged_seq(
     node: &mut SourceNode,
     status: &Status,
-    credentials: &Credentials,
+    client: &Client,
 ) -> Result<u64, String> {
     let master = status.master.as_ref().ok_or("it has no master")?;
-    let of_master = fetch_member_status(node, status, master, credentials)?;
+    let of_master = fetch_member_status(node, status, master, client)?;
     let is_open =
         of_master.master.as_ref() == Some(master) && of_master.verdict != Verdict::Unavailable;
     let own = if is_open { of_master.own_node() } else { None };
@@ -91,7 +91,7 @@ fn newest_acknowledged_seq(
         let theirs = if name == master {
             Ok(of_master.clone())
         } else {
-            fetch_member_status(node, status, name, credentials)
+            fetch_member_status(node, status, name, client)
         };
         match theirs {
             Ok(theirs) if knows_no_later_epoch(&theirs, of_master.epoch) => agreeing += 1,
@@ -116,7 +116,7 @@ fn fetch_member_status(
     node: &mut SourceNode,
     status: &Status,
     name: &str,
-    credentials: &Credentials,
+    client: &Client,
 ) -> Result<Status, String> {
     if name == status.answered_by {
         return Ok(status.clone());
@@ -129,8 +129,7 @@ fn fetch_member_status(
             let peer = status.node(name).map(|row| &row.addresses.peer);
             let address = peers_valid_from_here(&node.address, peer.into_iter()).pop();
             let address = address.ok_or_else(|| format!("{name} has no address for this host"))?;
-            let answered =
-                RemoteSource::connect_to_node(&address, credentials).and_then(request_status);
+            let answered = RemoteSource::connect_to_node(client, &address).and_then(request_status);
             answered.map_err(|error| format!("{name} does not answer at {error}"))?
         }
     };

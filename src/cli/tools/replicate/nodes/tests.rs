@@ -62,7 +62,7 @@ impl Member {
 
 fn nodes(addresses: &[&str], allow_stale: bool) -> ClusterSource {
     let addresses = addresses.iter().map(|&address| address.to_owned()).collect();
-    ClusterSource::new(addresses, Credentials::default(), allow_stale)
+    ClusterSource::new(Client::new(addresses, Duration::ZERO), allow_stale)
 }
 
 /// The node that offers its files, and whether they are confirmed.
