@@ -32,6 +32,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         .boxed(".packmaster.control.Process.container")
         .boxed(".packmaster.control.Process.memory")
         .boxed(".packmaster.proxy.Ping.oversized_commit")
+        .boxed(".packmaster.admin.AdminReply.list_lag")
         .boxed(".packmaster.admin.ArchiveTurn.outrun")
         .boxed(".packmaster.admin.ArchiveTurn.stored")
         .boxed(".packmaster.admin.ArchiveTurn.refused_backup")

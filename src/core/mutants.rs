@@ -397,6 +397,10 @@ mutants! {
     WaitMaxEndsTransfer: "`wait_max` counts from the last progress of a transfer", "packmaster 0.8.0";
     FetchTimesOutByClock: "a fetch or a repair waits for an answer that is still arriving", "packmaster 0.8.0";
     HelloNotRepeated: "a slave greets its master again when its connection comes up", "packmaster 0.8.0";
+    // Copies from nodes that lag.
+    CopyHidesLag: "a node that lags tells a copy so, and lets it wait", "packmaster 0.8.0";
+    CopyGoalMoves: "a copy that waits for a node needs only the commits before its first request", "packmaster 0.8.0";
+    CopyTakesAnyTicket: "only the request with its ticket continues a confirmation", "design";
     // Wrong bases.
     BaseUnchecked: "a base is checked against the records that it was built from", "packmaster 0.7.0";
     WrongBuilderStays: "a master that finds its own base wrong hands over, and the pack goes on", "design";

@@ -44,6 +44,7 @@ use crate::node::state::{
     members, memory, peers, stop, time, voter, way_back,
 };
 use crate::pack::{JobError, JobOutcome};
+use crate::policy::catch_up::CatchUp;
 use crate::replication::quorum::Durability;
 use crate::replication::requests::{self, ReplyEnvelope, RequestEnvelope};
 use crate::storage::DiskError;
@@ -94,8 +95,11 @@ const HANDLER_POLLS: [fn(&mut Core); 30] = [
     },
     |core| core.clients.poll_sessions_and_requests(&mut core.cx),
     |core| {
-        let files = |extent, cx: &Context| core.generations.files_tools_may_copy(extent, cx);
-        core.copy_server.poll_list_requests(&files, &mut core.cx);
+        if core.copy_server.has_list_requests() {
+            let own = CatchUp::of(&basic_heartbeat(core));
+            let files = |extent, cx: &Context| core.generations.files_tools_may_copy(extent, cx);
+            core.copy_server.poll_list_requests(own, &files, &mut core.cx);
+        }
     },
     |core| {
         let root_blocker =

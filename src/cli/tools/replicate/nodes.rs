@@ -1,8 +1,9 @@
 //! A cluster as a source: the first of its nodes that can offer current files.
 //!
-//! Files are current if a majority has confirmed their end. A node that is unreachable, silent, a witness or without a
-//! majority is passed over. The nodes name the other members, so one address is enough to find them all. Such a
-//! learned address counts only if the node there has the same origin, since it may mean another host from here.
+//! Files are current if a majority has confirmed their end. A node that is unreachable, silent, a witness, without a
+//! majority or far behind is passed over. The nodes name the other members, so one address is enough to find them all.
+//! Such a learned address counts only if the node there has the same origin, since it may mean another host from here.
+//! If no node is left but one that lags, the copy waits for it (`lag_wait`).
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -12,20 +13,27 @@ use std::time::{Duration, Instant};
 use packmaster_core::admin::model::words::NodeRole;
 use packmaster_core::admin::problems::DIRECTORY_COPIED_CODE;
 use packmaster_core::control::Role;
+use packmaster_core::next_step::printable;
 use packmaster_core::replica::{FileOffer, Origin, Provenance, Source, SourceError};
 use packmaster_core::types::Chain;
 use packmaster_proto::control::Hello;
 use packmaster_server::config::host_and_port;
+use packmaster_server::errln;
 
+use self::lag_wait::LagWait;
 use super::remote::RemoteSource;
 use crate::client::{Client, is_unix_socket};
 use crate::tools::last::LastTransaction;
 
 type Result<T, E = SourceError> = std::result::Result<T, E>;
 
+mod lag_wait;
 mod old_version;
 #[cfg(test)]
 mod tests;
+
+/// How often a wait for a node that lags is reported.
+const ANNOUNCE_WAIT_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A cluster as a source. Each list of files may come from another node; reads go to the node of the last list.
 pub struct ClusterSource {
@@ -40,6 +48,7 @@ pub struct ClusterSource {
     /// For this long after a given node has listed its files, no other address is tried.
     given_nodes_only_period: Duration,
     given_node_listed_at: Option<Instant>,
+    wait_announced_at: Option<Instant>,
     connected_node: Option<SourceNode>,
     last_listing_provenance: Option<Provenance>,
 }
@@ -82,31 +91,48 @@ impl ClusterSource {
             allow_stale,
             given_nodes_only_period: Duration::ZERO,
             given_node_listed_at: None,
+            wait_announced_at: None,
             connected_node: None,
             last_listing_provenance: None,
         }
     }
 
-    /// Tries learned addresses only when the given nodes have offered nothing for this long. They were chosen for a
-    /// reason, such as proximity, and a follower never switches back, so a mere restart should not make it switch.
+    /// Tries learned addresses only when the given nodes lag, or have offered nothing for this long. They were chosen
+    /// for a reason, such as proximity, and a follower never switches back, so a restart should not make it switch.
     pub fn with_wait_for_given_nodes(self, given_nodes_only_period: Duration) -> ClusterSource {
         ClusterSource { given_nodes_only_period, ..self }
     }
 
-    /// As `Source::files`, with the details of a failure.
+    /// As `Source::files`, with the details of a failure. If only nodes that lag can be reached, it waits for them.
     pub fn list_files_of_usable_node(&mut self) -> Result<Vec<FileOffer>, NoSourceNodeError> {
         if let Some(node) = &mut self.connected_node {
             match node.list_files(&self.client, false) {
                 Ok(listing) => return Ok(self.adopt_listing(listing)),
-                // This node may still be the one with the most data.
-                Err(_) if self.allow_stale => self.connected_node = None,
+                // This node may still be the one with the most data, or the one to wait for.
+                Err(_) if self.allow_stale || node.remote.reported_lag.is_some() => {
+                    self.connected_node = None;
+                }
                 Err(_) => self.drop_node_as_failed(),
             }
         }
-        let (node, listing) = self.find_usable_node()?;
+        let mut wait = LagWait::default();
+        let (node, listing) = loop {
+            match self.find_usable_node(&mut wait) {
+                Ok(found) => break found,
+                Err(no_node) if self.allow_stale => return Err(no_node),
+                Err(no_node) => self.announce_wait(&wait.end_round().ok_or(no_node)?),
+            }
+        };
         self.failed_addresses.retain(|address| *address != node.address);
         self.connected_node = Some(node);
         Ok(self.adopt_listing(listing))
+    }
+
+    fn announce_wait(&mut self, cause: &str) {
+        if self.wait_announced_at.is_none_or(|at| at.elapsed() >= ANNOUNCE_WAIT_INTERVAL) {
+            self.wait_announced_at = Some(Instant::now());
+            errln!("waiting for a node to catch up ({})", printable(cause));
+        }
     }
 
     /// Disconnects from the node of the last list. It is used again only if no other node can list its files.
@@ -140,14 +166,14 @@ impl ClusterSource {
     }
 
     /// Asks one node after the other, until one lists usable files.
-    fn find_usable_node(&mut self) -> Result<ListedNode, NoSourceNodeError> {
+    fn find_usable_node(&mut self, wait: &mut LagWait) -> Result<ListedNode, NoSourceNodeError> {
         let mut no_node = NoSourceNodeError::default();
         let mut tried = Vec::new();
         let mut met = BTreeSet::new();
         let mut unconfirmed = Vec::new();
         let mut other_database = None;
         let mut has_met_own = false;
-        while let Some(address) = self.next_untried_address(&tried) {
+        while let Some(address) = self.next_untried_address(&tried, wait) {
             tried.push(address.clone());
             let mut node = match SourceNode::connect(&address, &self.client) {
                 Ok(node) => node,
@@ -166,6 +192,7 @@ impl ClusterSource {
             self.learn_members_from_hello(&address, hello);
             has_met_own |= self.cluster_origin_id.is_some()
                 && cluster_origin_of(hello) == self.cluster_origin_id;
+            node.remote.ticket = wait.ticket_for(&address);
             let listed = node.list_files(&self.client, false);
             no_node.was_any_node_reached |= !node.remote.was_refused_for_role;
             match listed {
@@ -184,7 +211,12 @@ impl ClusterSource {
                 }
                 Err(error) => {
                     no_node.failure_messages.push(error.to_string());
-                    if !self.allow_stale {
+                    let lag = node.remote.reported_lag;
+                    if let Some(lag) = lag {
+                        wait.note(&address, lag, error.to_string());
+                    }
+                    // Who allows a stale copy on a node that is cut off means that node's data.
+                    if lag.is_some() || !self.allow_stale {
                         self.learn_members_from_status(&mut node);
                     }
                     unconfirmed.push(address);
@@ -201,10 +233,12 @@ impl ClusterSource {
         }
     }
 
-    fn next_untried_address(&self, tried: &[String]) -> Option<String> {
+    fn next_untried_address(&self, tried: &[String], wait: &LagWait) -> Option<String> {
         let last_listing = self.given_node_listed_at;
-        let waits =
+        let is_patient =
             last_listing.is_some_and(|listed| listed.elapsed() < self.given_nodes_only_period);
+        let waits = (is_patient && !wait.has_met_far_node())
+            || (wait.is_own_link_slow() && !self.allow_stale);
         let learned = if waits { &[][..] } else { &self.discovered_addresses };
         let untried = self.client.nodes().iter().chain(learned).filter(|at| !tried.contains(at));
         let failure_rank =

@@ -19,8 +19,8 @@ use packmaster_core::replica::{FileOffer, Provenance, Source, SourceError};
 use packmaster_core::types::Chain;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{
-    AdminReply, AdminRequest, HashFile, ListFiles, OfferedFile, Outcome, ReadFile, RefusalCode,
-    WaitFiles,
+    AdminReply, AdminRequest, HashFile, ListFiles, ListLag, OfferedFile, Outcome, ReadFile,
+    RefusalCode, WaitFiles,
 };
 use packmaster_proto::control::Hello;
 use packmaster_server::security::Stream;
@@ -109,6 +109,10 @@ pub struct RemoteSource {
     pub(super) received_hello: Hello,
     /// The node has refused the last request because of the user's role.
     pub(super) was_refused_for_role: bool,
+    /// The node has refused the last request because it must first catch up.
+    pub(super) reported_lag: Option<ListLag>,
+    /// As in `ListFiles`. It counts for one request.
+    pub(super) ticket: u64,
     last_request_id: u64,
     /// Reads that are not answered yet: number of the request, offset and length.
     outstanding_reads: VecDeque<(u64, u64, u32)>,
@@ -169,6 +173,8 @@ impl RemoteSource {
             display_name: name.to_owned(),
             received_hello: Hello::default(),
             was_refused_for_role: false,
+            reported_lag: None,
+            ticket: 0,
             last_request_id: 0,
             outstanding_reads: VecDeque::new(),
             next_read_position: (0, 0),
@@ -208,6 +214,7 @@ impl RemoteSource {
             return Err(self.source_lost_error("answered a different request"));
         }
         self.was_refused_for_role = refusal_code(&reply) == RefusalCode::RoleTooLow;
+        self.reported_lag = reply.list_lag.as_deref().copied();
         match reply.outcome() {
             Outcome::Done => Ok(reply),
             Outcome::Refused => Err(SourceError::Refused(reply.message)),
@@ -301,7 +308,9 @@ fn explain_missing_hello(
 
 impl Source for RemoteSource {
     fn files(&mut self) -> Result<Vec<FileOffer>> {
-        let list = ListFiles { allow_stale: self.allow_stale, ..ListFiles::default() };
+        let ticket = std::mem::take(&mut self.ticket);
+        let list = ListFiles { allow_stale: self.allow_stale, ticket, ..ListFiles::default() };
+        self.reported_lag = None;
         let reply = self.request_and_wait(Verb::ListFiles(list))?;
         self.last_listing_provenance = reply.provenance.map(Provenance::from);
         let is_of_file = matches!(self.transport, Transport::Ssh(_));

@@ -5,6 +5,8 @@
 //! later. A tool that allows a stale copy gets all that this node holds, at once. Tools also get the files in
 //! `orphans/`, which keep what was cut off. Jobs read the files, at the rate of all jobs.
 //!
+//! A node that lags says so, with the time left (`lag`), and a tool may wait for it (`requests`).
+//!
 //! A read keeps its generation on the disk for a while (`state::readers`).
 
 use std::collections::BTreeMap;
@@ -19,28 +21,26 @@ use serde::{Deserialize, Serialize};
 use crate::admin::{done_reply, refusal};
 use crate::control::Refusal;
 use crate::datadir::orphans::ORPHANS_DIRECTORY;
-use crate::delays::{CONFIRM_COPY_MS, KEPT_FOR_READER_MS};
-use crate::failover::speed::Steps;
+use crate::delays::KEPT_FOR_READER_MS;
 use crate::node::state::readers::RemovalCause;
-use crate::node::state::{
-    Act, Context, FETCH_BYTES_MAX, JobPurpose, ServedFile, VisibleExtent, jobs, local_file, speed,
-    voter,
-};
+use crate::node::state::{Context, FETCH_BYTES_MAX, JobPurpose, ServedFile, VisibleExtent, jobs};
 use crate::pack::blocks::ReadBlockJob;
 use crate::pack::{Job, JobOutcome, JobResult};
+use crate::policy::catch_up::CatchUp;
 use crate::replication::requests::ReplyEnvelope;
 use crate::storage::DiskError;
-use crate::types::{Generation, NodeId, Now};
+use crate::types::{Generation, NodeId};
 
 mod confirm;
+mod lag;
 mod list;
+mod requests;
 
-use confirm::MasterConfirmation;
 pub use confirm::is_confirmation_id;
+use requests::ListRequests;
 
-/// Greatest number of concurrent reads for all tools, and of lists that wait for their confirmation.
+/// Greatest number of concurrent reads for all tools.
 const CONCURRENT_READS_MAX: usize = 64;
-const PENDING_LISTS_MAX: usize = 64;
 /// How many of the files that were kept aside are listed.
 const LISTED_ORPHANS_MAX: usize = 1000;
 /// A read of at most this many bytes only compares a chain, and keeps no older file. The rotation of backups does that
@@ -54,8 +54,7 @@ pub type Files<'a> = &'a dyn Fn(VisibleExtent, &Context) -> Result<Vec<ServedFil
 #[derive(Default, Serialize, Deserialize)]
 pub struct FileCopyServer {
     requests_by_read_job: BTreeMap<u64, PendingRead>,
-    pending_list_requests: Vec<PendingFileListRequest>,
-    confirmations_started: u64,
+    lists: ListRequests,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -65,16 +64,6 @@ struct PendingRead {
     request_id: u64,
     /// None for an orphan.
     generation: Option<Generation>,
-}
-
-#[derive(Serialize, Deserialize)]
-struct PendingFileListRequest {
-    /// The shell's number of the request, and the tool's.
-    reply_handle: u64,
-    request_id: u64,
-    received_at: Now,
-    /// None while there is no master to ask.
-    confirmation: Option<MasterConfirmation>,
 }
 
 fn list_orphan_files(cx: &Context) -> Result<Vec<OfferedFile>, DiskError> {
@@ -108,16 +97,8 @@ impl FileCopyServer {
             Some(Verb::ListFiles(ListFiles { allow_stale: true, .. })) => {
                 file_list_reply(id, VisibleExtent::Held, files, cx)
             }
-            Some(Verb::ListFiles(_)) => match self.check_list_can_be_queued(cx) {
-                Ok(()) => {
-                    self.pending_list_requests.push(PendingFileListRequest {
-                        reply_handle: request,
-                        request_id: id,
-                        received_at: cx.now,
-                        confirmation: None,
-                    });
-                    return Some(());
-                }
+            Some(Verb::ListFiles(list)) => match self.lists.add(request, id, list.ticket, cx) {
+                Ok(()) => return Some(()),
                 Err(why) => ask_elsewhere_reply(id, why.0),
             },
             Some(Verb::ReadFile(read)) => match self.plan_read_job(read, files, cx) {
@@ -147,42 +128,27 @@ impl FileCopyServer {
 
     // ---- lists ----
 
-    fn check_list_can_be_queued(&self, cx: &Context) -> Result<(), Refusal> {
-        if self.pending_list_requests.len() >= PENDING_LISTS_MAX {
-            return Err(too_many_copies_refusal(cx));
-        }
-        local_file::check_tools_may_copy(VisibleExtent::Committed, cx)
+    pub fn has_list_requests(&self) -> bool {
+        self.lists.is_any_pending()
     }
 
-    /// Asks the master, and answers the requests for lists that are confirmed or have waited too long.
-    pub fn poll_list_requests(&mut self, files: Files<'_>, cx: &mut Context) {
-        let FileCopyServer { pending_list_requests, confirmations_started, .. } = self;
-        pending_list_requests.retain_mut(|list| {
-            let limit_ms = CONFIRM_COPY_MS + speed::time_for_ms(Steps::ELECTION_OR_PACK_PHASE, cx);
-            let reply = if list.poll_confirmation(confirmations_started, cx) {
-                file_list_reply(list.request_id, VisibleExtent::Committed, files, cx)
-            } else if cx.now.since_ms(list.received_at) >= limit_ms {
-                ask_elsewhere_reply(list.request_id, list.why_unconfirmed(cx))
-            } else {
-                return true;
-            };
-            cx.answer_request(list.reply_handle, reply);
-            false
-        });
+    /// Answers the requests for lists that are confirmed or have waited long enough. `own` is this node's value.
+    pub fn poll_list_requests(&mut self, own: CatchUp, files: Files<'_>, cx: &mut Context) {
+        self.lists.poll(own, files, cx);
     }
 
     /// A node has reported where its file ends.
     pub fn on_probe_reply(&mut self, from: NodeId, reply: &pb::ProbeReply) {
-        self.confirmations().for_each(|confirmation| confirmation.on_probe_reply(from, reply));
+        for confirmation in self.lists.confirmations() {
+            confirmation.on_probe_reply(from, reply);
+        }
     }
 
     /// A master has answered a sync.
     pub fn on_master_reply(&mut self, from: NodeId, reply: &ReplyEnvelope, cx: &mut Context) {
-        self.confirmations().for_each(|confirmation| confirmation.on_sync_reply(from, reply, cx));
-    }
-
-    fn confirmations(&mut self) -> impl Iterator<Item = &mut MasterConfirmation> {
-        self.pending_list_requests.iter_mut().filter_map(|list| list.confirmation.as_mut())
+        for confirmation in self.lists.confirmations() {
+            confirmation.on_sync_reply(from, reply, cx);
+        }
     }
 
     // ---- reads ----
@@ -258,35 +224,6 @@ fn why_file_is_gone(generation: Generation, cx: &Context) -> String {
         None => "a pack or a restore has replaced it".to_owned(),
     };
     format!("generation {generation} is gone: {why}")
-}
-
-impl PendingFileListRequest {
-    /// Whether the list can be given now. `begun` counts the confirmations.
-    fn poll_confirmation(&mut self, begun: &mut u64, cx: &mut Context) -> bool {
-        if mutant!(CopyUnconfirmed) {
-            return true;
-        }
-        let Some((epoch, master)) = confirm::master_to_ask(cx) else {
-            self.confirmation = None;
-            return false;
-        };
-        self.confirmation.take_if(|confirmation| !confirmation.is_for_epoch(epoch));
-        let confirmation = self.confirmation.get_or_insert_with(|| {
-            *begun += 1;
-            MasterConfirmation::new(*begun, (epoch, master), cx)
-        });
-        confirmation.poll(cx)
-    }
-
-    fn why_unconfirmed(&self, cx: &Context) -> String {
-        let why = match &self.confirmation {
-            Some(confirmation) if voter::may(Act::FollowEpoch, cx) => {
-                confirmation.why_unconfirmed(cx)
-            }
-            _ => confirm::why_no_master(cx).to_owned(),
-        };
-        format!("{} {why}, so its data may be stale", cx.setup.me.name)
-    }
 }
 
 fn empty_success_reply(id: u64) -> AdminReply {

@@ -5,6 +5,7 @@
 
 mod chase;
 mod copies;
+mod listing;
 mod mount;
 mod pruning;
 mod service_hint;
@@ -35,6 +36,7 @@ use tokio::runtime::Handle;
 
 use self::chase::ArchiveChase;
 use self::copies::CopyGuard;
+use self::listing::{Lister, Listing};
 use self::mount::MountCheck;
 use self::pruning::PruneState;
 use self::stored::ArchiveReportFile;
@@ -396,6 +398,7 @@ impl ArchiverAssignment {
 /// The state of the thread that uploads.
 struct ArchiveUploader {
     writer: Writer,
+    lister: Lister,
     /// The generation and the length of the newest data file as of the last successful update.
     archived_end: Option<(Generation, u64)>,
     /// The newest data file as of the last attempt. An older one must not stay open, or its removal frees no space.
@@ -429,6 +432,7 @@ impl ArchiveUploader {
             FolderName::parse(&term.orders.taken_back).map(|folder| folder.timeline);
         Ok(ArchiveUploader {
             writer,
+            lister: Lister::default(),
             archived_end: None,
             newest_open_file: None,
             store,
@@ -439,13 +443,16 @@ impl ArchiveUploader {
         })
     }
 
-    /// Updates the archive. Returns whether it has everything that was acknowledged before the call.
+    /// Updates the archive. Returns false if the next attempt should follow at once.
     fn upload_new_commits(&mut self, term: &ArchiverAssignment) -> Result<bool> {
         let time = term.cluster_time_now();
-        let up_to_date = UpToDateAt { instant: Instant::now(), wall_us: time.wall_us };
-        // If the cluster has no master, the status says so.
-        let listed = CommittedDataFiles::list_and_open(&term.core, self.newest_open_file.as_ref());
-        let Ok(files) = listed else { return Ok(false) };
+        let now = UpToDateAt { instant: Instant::now(), wall_us: time.wall_us };
+        let listed = self.lister.list(&term.core, self.newest_open_file.as_ref(), now);
+        if listed.as_ref().is_none_or(|listing| listing.complete_at.is_none()) {
+            // The uploads wait for this node, so they say nothing about the speed of the store.
+            term.chase.end();
+        }
+        let Some(Listing { files, complete_at }) = listed else { return Ok(false) };
         let newest = &files.files_newest_first[0];
         self.writer.must_verify_all_pieces |= term.needs_repair.swap(false, Ordering::Relaxed);
         self.newest_open_file = Some(newest.clone());
@@ -458,7 +465,7 @@ impl ArchiveUploader {
         if self.store_confirmed_at.is_none() {
             needs_review = is_doubted;
             // Until a majority of the clocks has agreed, the archive does not record the time at which it is current.
-            let trusted_time = (time.ages_wall_us > 0).then_some(up_to_date);
+            let trusted_time = complete_at.filter(|_| time.ages_wall_us > 0);
             match self.upload_all_generations(term, &files, trusted_time) {
                 Err(error) => {
                     // The writer may still have an older file open.
@@ -467,8 +474,9 @@ impl ArchiveUploader {
                     }
                     return self.handle_lost_archive(term, error);
                 }
-                Ok(false) => return Ok(false),
-                Ok(true) => self.store_confirmed_at = Some(up_to_date.instant),
+                // The archive may be ahead of a node that lags, and asking the store again at once would not help.
+                Ok(false) => return Ok(complete_at.is_none()),
+                Ok(true) => self.store_confirmed_at = Some(now.instant),
             }
             let older_objects = self.writer.older_object_count();
             let before = std::mem::replace(&mut self.older_object_count, older_objects);
@@ -479,11 +487,21 @@ impl ArchiveUploader {
         let last =
             LastTransaction::read(newest.len, |offset, buf| newest.file.read_at(offset, buf))?;
         let seq = last.map_or(0, |last| last.seq.0);
+        let current_us = match complete_at {
+            Some(complete_at) => complete_at.wall_us,
+            None => term.health.current_report().current_wall_us,
+        };
         let had_error =
-            term.health.note_written(&self.writer, newest.generation.0, seq, up_to_date.wall_us);
+            term.health.note_written(&self.writer, newest.generation.0, seq, current_us);
         term.needs_relisting.fetch_or(needs_review || had_error, Ordering::Relaxed);
         if had_error || self.archived_end.is_none() {
-            info!(term.log, "the archive is up to date"; "url" => &term.orders.url, "seq" => seq);
+            let message = match complete_at {
+                Some(_) => "the archive is up to date",
+                None => {
+                    "the archive has all that this node has so far, but this node must catch up"
+                }
+            };
+            info!(term.log, "{}", message; "url" => &term.orders.url, "seq" => seq);
         }
         self.archived_end = Some((newest.generation, newest.len));
         term.has_uploaded.store(true, Ordering::Relaxed);

@@ -24,16 +24,30 @@ pub(super) struct CoreClient {
 
 impl CoreClient {
     pub fn request_blocking(&self, verb: Verb) -> Result<AdminReply, ReplicaError> {
+        require_done(self.request_unchecked(verb)?)
+    }
+
+    /// Like `request_blocking`, but a refusal is returned as the reply.
+    fn request_unchecked(&self, verb: Verb) -> Result<AdminReply, ReplicaError> {
         let request = AdminRequest { verb: Some(verb), ..AdminRequest::default() };
         // The runtime may shut down while this waits.
         let gateway = self.gateway.clone();
         let (answer, answered) = std::sync::mpsc::channel();
         self.runtime.spawn(async move { answer.send(gateway.ask_core(request).await) });
-        match answered.recv() {
-            Ok(reply) if reply.outcome() == Outcome::Done => Ok(reply),
-            Ok(reply) => Err(ReplicaError::Refused(reply.message)),
-            Err(_) => Err(ReplicaError::Refused("the node is shutting down".into())),
-        }
+        answered.recv().map_err(|_| ReplicaError::Refused("the node is shutting down".into()))
+    }
+
+    /// Requests the list of files, with a ticket or 0. The reply may be a refusal.
+    pub fn request_list(&self, ticket: u64) -> Result<AdminReply, ReplicaError> {
+        self.request_unchecked(Verb::ListFiles(ListFiles { ticket, ..ListFiles::default() }))
+    }
+}
+
+fn require_done(reply: AdminReply) -> Result<AdminReply, ReplicaError> {
+    if reply.outcome() == Outcome::Done {
+        Ok(reply)
+    } else {
+        Err(ReplicaError::Refused(reply.message))
     }
 }
 
@@ -47,7 +61,7 @@ pub(super) struct DataFile {
     pub len: u64,
 }
 
-/// The data files. They contain every commit that was acknowledged before they were listed.
+/// The data files. If `provenance` is confirmed, they contain every commit that was acknowledged before the request.
 pub(super) struct CommittedDataFiles {
     /// Never empty.
     pub files_newest_first: Vec<DataFile>,
@@ -55,12 +69,17 @@ pub(super) struct CommittedDataFiles {
 }
 
 impl CommittedDataFiles {
-    /// Lists and opens the files. `known` is a file from an earlier list, which need not be opened again.
-    pub fn list_and_open(
+    /// Lists and opens the files.
+    pub fn list_and_open(core_client: &CoreClient) -> Result<CommittedDataFiles, ReplicaError> {
+        CommittedDataFiles::open(require_done(core_client.request_list(0)?)?, core_client, None)
+    }
+
+    /// Opens the files of a list. `known` is a file from an earlier list, which need not be opened again.
+    pub fn open(
+        reply: AdminReply,
         core_client: &CoreClient,
         known: Option<&DataFile>,
     ) -> Result<CommittedDataFiles, ReplicaError> {
-        let reply = core_client.request_blocking(Verb::ListFiles(ListFiles::default()))?;
         let provenance = Provenance::from(reply.provenance.unwrap_or_default());
         let disk = &core_client.disk;
         let names = disk.list()?;

@@ -32,12 +32,19 @@ pub struct MasterConfirmation {
     resend_timer: RetryTimer,
 }
 
-/// The progress of a confirmation. `len` is the length of the master's file in bytes.
+/// How far this node's file must be committed. `len` is the length of the master's file in bytes.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub struct Goal {
+    pub len: u64,
+    pub seq: Seq,
+}
+
+/// The progress of a confirmation.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 enum ConfirmationStage {
     Probing,
     Syncing { master_file_bytes: u64 },
-    CatchingUp { len: u64, seq: Seq },
+    CatchingUp(Goal),
 }
 
 /// The master that can confirm a position in this node's file.
@@ -64,9 +71,22 @@ impl MasterConfirmation {
         self.epoch == epoch
     }
 
+    /// The number by which a later request continues this confirmation. It is never 0.
+    pub fn ticket(&self) -> u64 {
+        self.id
+    }
+
+    /// None until a majority has confirmed the master.
+    pub fn goal(&self) -> Option<Goal> {
+        match self.stage {
+            ConfirmationStage::CatchingUp(goal) => Some(goal),
+            ConfirmationStage::Probing | ConfirmationStage::Syncing { .. } => None,
+        }
+    }
+
     /// Sends the pending probe or sync if it is due. Returns whether this node's file has all that the master named.
     pub fn poll(&mut self, cx: &mut Context) -> bool {
-        if let ConfirmationStage::CatchingUp { len, seq } = self.stage {
+        if let Some(Goal { len, seq }) = self.goal() {
             let (committed, end) = cx.file.durable_committed_end();
             let has_caught_up = committed >= seq && (end >= len || mutant!(CopyLacksAlone));
             return has_caught_up || mutant!(CopyNotAwaited);
@@ -103,7 +123,9 @@ impl MasterConfirmation {
             return;
         }
         match reply.answer {
-            MasterAnswer::Synced(seq) => self.stage = ConfirmationStage::CatchingUp { len, seq },
+            MasterAnswer::Synced(seq) => {
+                self.stage = ConfirmationStage::CatchingUp(Goal { len, seq })
+            }
             MasterAnswer::RegisterFirst => cx.emit(Event::NotRegistered(self.epoch)),
             _ => {}
         }
@@ -121,10 +143,10 @@ impl MasterConfirmation {
             ConfirmationStage::Syncing { .. } => {
                 format!("follows the master {master}, which no majority has confirmed")
             }
-            ConfirmationStage::CatchingUp { .. } if is_master => {
+            ConfirmationStage::CatchingUp(_) if is_master => {
                 "has commits that are not yet on its own disk and on a majority".to_owned()
             }
-            ConfirmationStage::CatchingUp { .. } => {
+            ConfirmationStage::CatchingUp(_) => {
                 format!("is behind the master {master}, or no majority has the newest commits yet")
             }
         }

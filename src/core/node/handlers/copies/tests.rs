@@ -1,6 +1,7 @@
 use std::sync::Arc;
 
 use super::*;
+use crate::delays::CONFIRM_COPY_MS;
 use crate::node::state::VotingEligibilityChange;
 use crate::node::testing::{elect_second, first_of_three, follow_raft_leader, own_generation};
 use crate::node::{Action, Core, Input};
@@ -10,6 +11,7 @@ use crate::shelf::testing::{commit, get};
 use crate::storage::Disk;
 use crate::storage::mem::MemDisk;
 use crate::storage::task::{CURRENT, FIRST};
+use crate::types::Now;
 
 fn at(ms: u64) -> Now {
     Now { mono_us: 1 + ms * 1000, wall_us: 1 + ms * 1000 }

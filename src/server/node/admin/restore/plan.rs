@@ -112,7 +112,7 @@ pub(in crate::node::admin) fn compute_restore_preview(
     state: Option<State>,
     core_client: &CoreClient,
 ) -> Result<RestorePreview> {
-    let files = CommittedDataFiles::list_and_open(core_client, None)?;
+    let files = CommittedDataFiles::list_and_open(core_client)?;
     let mut plan = RestorePreview::default();
     let current = &files.files_newest_first[0];
     let (mut earlier, is_current) = match state.context("the request names no state")? {
