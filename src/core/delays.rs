@@ -279,6 +279,10 @@ pub const REBASE_AGAIN_MS: u64 = 1000;
 pub(crate) const REBASE_AGAIN_MS_MAX: u64 = 60_000;
 /// Another node must be the better archiver for this long before it takes over from an archiver that still answers.
 pub const ARCHIVER_PATIENCE_MS: u64 = 1000;
+/// The same if the archiver is in sync, but not current. So one large commit or a short burst does not move the role.
+pub const ARCHIVER_LAG_PATIENCE_MS: u64 = 5000;
+/// For this long after a node has lost the role for its lag, it does not take the role from a current node.
+pub const ARCHIVER_LAGGED_MS: u64 = 600_000;
 /// A node that could not write to the archive is passed over for this long, so a dead store does not fill the history.
 pub const ARCHIVE_FAILED_MS: u64 = 600_000;
 /// Nobody can undo a loss, so it is reported for this long. The alert `PackmasterTransactionsLost` lasts as long.

@@ -401,6 +401,8 @@ mutants! {
     CopyHidesLag: "a node that lags tells a copy so, and lets it wait", "packmaster 0.8.0";
     CopyGoalMoves: "a copy that waits for a node needs only the commits before its first request", "packmaster 0.8.0";
     CopyTakesAnyTicket: "only the request with its ticket continues a confirmation", "design";
+    LaggingArchiverStays: "the archiver's role goes to a current node", "packmaster 0.8.0";
+    ArchiverFlaps: "a node that has lost the archiver's role for its lag does not soon get it back", "design";
     // Wrong bases.
     BaseUnchecked: "a base is checked against the records that it was built from", "packmaster 0.7.0";
     WrongBuilderStays: "a master that finds its own base wrong hands over, and the pack goes on", "design";

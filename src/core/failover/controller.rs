@@ -12,6 +12,7 @@ use packmaster_proto::control::command::Kind;
 use packmaster_proto::control::{Beat, FenceCommand, Opened, PromoteProgress, Reason};
 use serde::{Deserialize, Serialize};
 
+use super::archiver::ArchiverChoice;
 use super::election::{self, ElectionOutcome, VoterPositionReport};
 use super::health::FailureVotes;
 use super::hold_down::ElectionRateLimiter;
@@ -97,7 +98,7 @@ pub struct Controller {
     pub(super) recovery_election_limiter: ElectionRateLimiter,
     /// Limits how often a dropped voter is made a voter again.
     pub(super) voter_readmission_limiter: ElectionRateLimiter,
-    pub(super) archiver_unfit_since: Option<Now>,
+    pub(super) archiver_choice: ArchiverChoice,
 }
 
 impl Controller {
