@@ -7,17 +7,17 @@ use packmaster_proto::admin::ListLag;
 
 use crate::client::is_unix_socket;
 
-/// A node names no time left if it is nearly there, or stores nothing. After this long, it is the latter.
-const UNESTIMATED_WAIT_MAX: Duration = Duration::from_secs(30);
+/// The wait ends if no node that lags has stored anything for this long. One large commit can take a slow disk a while.
+const STANDSTILL_MAX: Duration = Duration::from_secs(120);
 
 /// The wait for one list. Tickets end with it, since a later list must have the later commits too.
 #[derive(Default)]
 pub(super) struct LagWait {
-    /// By address.
-    tickets: BTreeMap<String, u64>,
+    /// The last report from each address.
+    reports: BTreeMap<String, ListLag>,
     /// The nodes that have reported a lag since the last call of `end_round`.
     lagging: Vec<LaggingNode>,
-    unestimated_since: Option<Instant>,
+    advanced_at: Option<Instant>,
 }
 
 struct LaggingNode {
@@ -29,11 +29,14 @@ struct LaggingNode {
 impl LagWait {
     /// 0 if the node has given none.
     pub fn ticket_for(&self, address: &str) -> u64 {
-        self.tickets.get(address).copied().unwrap_or(0)
+        self.reports.get(address).map_or(0, |lag| lag.ticket)
     }
 
     pub fn note(&mut self, address: &str, lag: ListLag, message: String) {
-        self.tickets.insert(address.to_owned(), lag.ticket);
+        let before = self.reports.insert(address.to_owned(), lag);
+        if before.is_none_or(|before| before.stored_bytes != lag.stored_bytes) {
+            self.advanced_at = Some(Instant::now());
+        }
         self.lagging.push(LaggingNode { address: address.to_owned(), lag, message });
     }
 
@@ -51,14 +54,29 @@ impl LagWait {
 
     /// All nodes were asked in vain. Returns the message of the one that is ready first; None if waiting is no use.
     pub fn end_round(&mut self) -> Option<String> {
-        if self.lagging.iter().any(|node| node.lag.left_ms > 0) {
-            self.unestimated_since = None;
-        } else if self.unestimated_since.get_or_insert_with(Instant::now).elapsed()
-            >= UNESTIMATED_WAIT_MAX
-        {
+        if self.advanced_at?.elapsed() >= STANDSTILL_MAX {
             return None;
         }
         let rank = |node: &LaggingNode| (node.lag.left_ms == 0, node.lag.left_ms);
         self.lagging.drain(..).min_by_key(rank).map(|node| node.message)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_wait_lasts_while_a_node_stores_something() {
+        let mut wait = LagWait::default();
+        assert_eq!(wait.end_round(), None);
+        let mut round_after_a_while = |stored_bytes| {
+            wait.advanced_at = Instant::now().checked_sub(STANDSTILL_MAX);
+            wait.note("n1", ListLag { stored_bytes, ..ListLag::default() }, "slow".into());
+            wait.end_round()
+        };
+        assert_eq!(round_after_a_while(1).as_deref(), Some("slow"));
+        assert_eq!(round_after_a_while(2).as_deref(), Some("slow"));
+        assert_eq!(round_after_a_while(2), None);
     }
 }

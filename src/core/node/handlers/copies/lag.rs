@@ -21,10 +21,14 @@ impl Lag {
     /// None if the list waits for something else. `own` is this node's value.
     pub fn find(goal: Option<Goal>, own: CatchUp, cx: &Context) -> Option<Lag> {
         let node = cx.setup.id;
-        let backlog = own.backlog();
+        let (_, master) = peers::followed_master(cx)?;
+        if master != node && !peers::is_peer_alive(master, cx) {
+            return None;
+        }
+        let backlog = own.backlog().filter(|backlog| backlog.gap_bytes > 0);
         let Some(goal) = goal else {
             // On a slow link, the master's answers are late too.
-            return backlog.map(|known| Lag { node, backlog, left_ms: known.needs_ms });
+            return Some(Lag { node, backlog, left_ms: Some(backlog?.needs_ms?) });
         };
         let durable = cx.file.durable();
         if durable.seq >= goal.seq && durable.offset >= goal.len {
@@ -64,8 +68,16 @@ impl Lag {
             ticket,
             left_ms: self.left_ms.unwrap_or(0),
             is_far_behind: self.backlog.is_some(),
+            stored_bytes: cx.file.durable_committed_end().1.saturating_add(self.incoming_bytes(cx)),
             is_own_link: is_link && self.node == cx.setup.id,
         }
+    }
+
+    /// How much of a long transaction has arrived at the slow node.
+    fn incoming_bytes(&self, cx: &Context) -> u64 {
+        let own_bytes = cx.file.incoming_progress().map_or(0, |(_, bytes)| bytes);
+        let of_peer = cx.peers.health().heartbeat(self.node).filter(|_| self.node != cx.setup.id);
+        of_peer.map_or(own_bytes, |beat| beat.incoming_bytes)
     }
 
     pub fn text(&self, cx: &Context) -> String {
