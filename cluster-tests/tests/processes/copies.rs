@@ -7,6 +7,7 @@ pub mod backup_rotation;
 pub mod cluster_from_copy;
 pub mod follower;
 pub mod full_archive;
+pub mod lagging;
 pub mod lost_archive;
 pub mod other_directory;
 pub mod own_archive;

@@ -1,6 +1,7 @@
-//! A cluster of `serve` and `join` whose disks need 2 s for each sync.
+//! A cluster of `serve` and `join` with slow disks.
 
 use cluster_tests::disks::SlowDisk;
+use serde_json::Value;
 
 use super::hosts::{APP, Hosts, SERVE, Terminal};
 
@@ -66,4 +67,27 @@ fn long_run_a_cluster_with_slow_disks_admits_a_host_and_obeys_its_operator() {
     hosts.type_in(0, "packmaster ctl pack --wait");
     disk.set_ms(0);
     hosts.check_undisturbed(writers, 0);
+}
+
+#[test]
+#[ignore = "the long run"]
+fn long_run_a_backup_on_a_host_that_lags_reads_from_another_node() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let disk = SlowDisk::make(hosts.path(APP, "delay")).unwrap();
+    let _nodes = [hosts.serve(), hosts.join(0, 1)];
+    let join = hosts.type_in(0, "packmaster invite");
+    let _slow = start_on(&disk, &mut hosts, 2, &join);
+    hosts.wait_healthy(0, 3);
+    let writers = hosts.writers(0, "w");
+    disk.set_kib_per_s(1);
+    hosts.wait_until(2, "the lag of n3", |status| {
+        status.problems.iter().any(|problem| problem.code == "node_unready")
+    });
+    let seq = hosts.wait_until(0, "a status", |_| true).nodes[0].committed_seq;
+    let printed = hosts.type_in(2, "packmaster ctl --json backup new.durus");
+    let backup: Value = serde_json::from_str(&printed).unwrap();
+    assert!(backup["seq"].as_u64() >= Some(seq), "{backup}");
+    assert!(backup["node"] != "n3" && backup["stale"] == false, "{backup}");
+    disk.set_ms(0);
+    hosts.check(writers, 0, "--port=2972");
 }
