@@ -1,9 +1,11 @@
 //! The archive and backups. The limits are those of the alerts in `deploy/monitoring/alerts.yml`.
 
-use super::{Facts, Finding, advise_log, copies};
+use super::{Facts, Finding, advise_log, copies, lag};
 use crate::admin::status::backups::{ArchiveStatus, age, newest_archive_report};
 use crate::control::ARCHIVE_URL;
 use crate::next_step::{NextStep, ctl, quoted, run};
+use crate::policy::catch_up::CatchUp;
+use crate::types::NodeId;
 
 const HOUR_S: f64 = 3600.0;
 const DAY_S: f64 = 24.0 * HOUR_S;
@@ -87,9 +89,49 @@ pub(super) fn find_archive_lag(facts: &Facts<'_>) -> Vec<Finding> {
             }
             _ => return None,
         };
-        let why = "shows the uploads. Unless a large file is being uploaded, check the connection to the store";
-        Some(Finding::new(text, advise_reading_archiver_log(facts, archive, why)))
+        Some(match explain_wait_for_nodes(facts) {
+            Some((cause, advice)) => Finding::new(format!("{text} {cause}."), advice),
+            None => {
+                let why = "shows the uploads. Unless a large file is being uploaded, check the connection to the \
+                    store, and the speed of that node's disk";
+                Finding::new(text, advise_reading_archiver_log(facts, archive, why))
+            }
+        })
     })
+}
+
+/// The cause and the advice, if the archiver does not get the commits that it should upload.
+fn explain_wait_for_nodes(facts: &Facts<'_>) -> Option<(String, NextStep)> {
+    let view = facts.view;
+    let archiver = NodeId(view.state.archiver?.node);
+    if view.serving_master().is_none() {
+        let advice = facts.advice_or(|_| true, ctl("status --watch", "shows the election"));
+        return Some(("Nothing is uploaded while there is no master".to_owned(), advice));
+    }
+    let name = view.name(archiver);
+    let explain_lag = |id: NodeId, part_in_it: &str, alternative: &str| {
+        let (backlog, name) = (view.catch_up(id).backlog()?, view.name(id));
+        let (lag, part) = (backlog.text(), backlog.slow_part.text());
+        let cause = format!("{name}, {part_in_it}, is behind ({lag}), since its {part} is slow");
+        let remedy = lag::remedy(&name, backlog.slow_part);
+        Some((cause, lag::advise_on_overload(&format!("{remedy}{alternative}"))))
+    };
+    match view.catch_up(archiver) {
+        CatchUp::NotFollowing => {
+            Some((format!("{name}, which writes it, is not in sync"), facts.advice_about(&name)))
+        }
+        CatchUp::CatchingUp(_) | CatchUp::FallingBehind(_) => {
+            let alternative = ". A current node takes over if it can write to the archive";
+            explain_lag(archiver, "which writes it", alternative)
+        }
+        // Only what a majority has is uploaded. With durability `local`, clients do not wait for that.
+        CatchUp::Current { .. } => {
+            let (current, others): (Vec<_>, Vec<_>) =
+                view.voters().into_iter().partition(|id| view.catch_up(*id).is_current());
+            let mut needed = others.into_iter().filter(|_| current.len() < view.majority());
+            needed.find_map(|id| explain_lag(id, "which a majority needs", ""))
+        }
+    }
 }
 
 pub(super) fn find_recent_archive_gap(facts: &Facts<'_>) -> Vec<Finding> {

@@ -2,8 +2,8 @@
 
 use packmaster_proto::control::proxy_trouble::Cause;
 use packmaster_proto::control::{
-    ArchiveDirectory, ArchiveReport, Chase, Decision, DirectoryAccess, EnrolmentReport,
-    FilesReport, Outrun, ProxyTrouble, TailLost,
+    ArchiveDirectory, ArchiveReport, Archiver, CatchUpReport, Chase, Decision, DirectoryAccess,
+    EnrolmentReport, FilesReport, Outrun, ProxyTrouble, TailLost,
 };
 
 use super::*;
@@ -382,5 +382,26 @@ fn a_commit_limit_that_the_memory_may_not_hold_is_named() {
         let memory = Some(MemoryLimit { bytes: 100, commit_bytes, ..Default::default() }.into());
         report(&mut view, 2).process = Some(Process { memory, ..Default::default() });
         assert_eq!(codes(&view), expected);
+    }
+}
+
+#[test]
+fn an_archive_that_is_behind_names_the_slow_part() {
+    let explained = |lagging: &[u64], waits_for_disk| {
+        let mut view = cluster(3);
+        archive(&mut view).current_wall_us -= HOUR_US;
+        view.state.archiver = Some(Archiver { node: 3, index: 9 });
+        let report = CatchUpReport { is_behind: true, waits_for_disk, ..Default::default() };
+        lagging.iter().for_each(|id| edit(&mut view, *id).catch_up = Some(report));
+        let mut problems = status(&view).problems.into_iter();
+        format!("{:?}", problems.find(|problem| problem.code == "archive_behind").unwrap())
+    };
+    assert!(explained(&[2], true).contains("connection to the store"));
+    for (waits_for_disk, part) in
+        [(true, "its disk is slow"), (false, "its link to the master is slow")]
+    {
+        let problem = explained(&[3], waits_for_disk);
+        assert!(problem.contains("n3, which writes it") && problem.contains(part), "{problem}");
+        assert!(!problem.contains("store"), "{problem}");
     }
 }
