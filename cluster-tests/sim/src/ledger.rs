@@ -43,6 +43,7 @@
 //! | RestoredAsAsked | the end | `history` |
 //! | WayBackKept, TimeIsAgreed | every turn of the restorer | `world::restores` |
 //! | ArchiveHasNoGap, ArchiverReplaced | every turn of the archivers; the end | `world::restores` |
+//! | ArchiverIsCurrent, ArchiverStays, CopiesOutlastLag | ten times a second under load | `world::busy::copies` |
 //! | CopyIsCommitted, CopyIsCurrent, CopiesAreGiven, StaleHasAll | every copy; the end | `world::copies` |
 //! | RequestsAnswered | the end | `world::requests` |
 //!

@@ -169,6 +169,24 @@ impl Switches {
         }
     }
 
+    /// An archive, and a slave whose disk or link is slower than the clients for a while. Either slave may be the
+    /// archiver.
+    pub fn lagging_slave(slave: usize, part: Part) -> Switches {
+        let slowdown = Slowdown::new(Place::Slave(slave), part, mb(3), 0..28);
+        Switches {
+            commit_bytes: Some(COMMIT_BYTES[2]),
+            archives: Some(true),
+            slowdowns: Some(vec![slowdown]),
+            ..Switches::plain()
+        }
+    }
+
+    /// The same, and the other slave is down when the first one catches up. So the master has to archive.
+    pub fn lagging_slave_and_dead_one(slave: usize) -> Switches {
+        let outage = Outage::new(Place::Slave(1 - slave), Ending::Kill, 25..45);
+        Switches { outages: Some(vec![outage]), ..Switches::lagging_slave(slave, Part::Disk) }
+    }
+
     /// Sets what the switches determine, and leaves the rest of `options`.
     pub(crate) fn draw(&self, seed: u64, options: &Options) -> Options {
         // The run itself must not draw the same random numbers.

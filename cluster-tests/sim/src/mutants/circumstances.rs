@@ -4,6 +4,7 @@ use packmaster_core::mutants::Mutant;
 
 use crate::faults::weight;
 use crate::physics::{ThroughputLimits, mb};
+use crate::switches::{Part, Place, Slowdown, Switches};
 use crate::{BusyWork, Crowding, MissedChanges, Options, SlowJob, StallScenario};
 
 /// Options under which the rule matters often: for example more packs, or more data to cut back.
@@ -51,6 +52,14 @@ pub fn options_for(mutant: Mutant) -> Options {
         M::ChaseKeepsToRate => Options::with_busy_clients(BusyWork::PackAtLowRate, 5),
         M::LosingJobStarves => Options::with_busy_clients(BusyWork::PackOnBusyProcessors, 1),
         M::OutrunNodeAwaited => Options::with_busy_clients(BusyWork::PackBesideSlowSlave, 0),
+        M::LaggingArchiverStays | M::CopyHidesLag | M::CopyTakesAnyTicket => {
+            Options::with_switches(Switches::lagging_slave(1, Part::Disk))
+        }
+        M::CopyGoalMoves => Options::with_switches(Switches {
+            slowdowns: Some(vec![Slowdown::new(Place::Slave(1), Part::Disk, mb(6), 0..35)]),
+            ..Switches::lagging_slave(1, Part::Disk)
+        }),
+        M::ArchiverFlaps => Options::with_switches(Switches::lagging_slave_and_dead_one(1)),
         M::PassUnsynced => Options {
             clients: 8,
             every_us: Some(200_000),

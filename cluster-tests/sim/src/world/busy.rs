@@ -5,10 +5,12 @@
 //! `bounds` has the properties WorkEnds and WorkHarmsNobody, and what a hardship excuses.
 
 mod bounds;
+mod copies;
 mod hardships;
 mod load;
 mod work;
 
+pub(super) use copies::LIST_REQUEST;
 pub(super) use hardships::HardshipEvent;
 
 use super::{Event, World};
@@ -26,6 +28,7 @@ pub(super) struct BusyWorld {
     load: Option<load::Load>,
     hardships: hardships::Hardships,
     excuses: bounds::Excuses,
+    copies: copies::BusyCopies,
     pub(super) are_processors_busy: bool,
     /// The setting `pack.rate`.
     job_rate: Option<u64>,
@@ -66,6 +69,7 @@ impl World {
         self.note_hindered_nodes();
         self.move_writers_from_dead_node();
         self.note_excuses();
+        self.look_at_copies();
     }
 
     /// The speeds of all parts that are not slow.

@@ -189,6 +189,15 @@ impl World {
             .insert(node, ArchiveOrders::decode(&reply.data[..]).expect("parse the orders"));
     }
 
+    /// None unless exactly one running node has been told that it is the archiver.
+    pub(super) fn only_archiver(&self) -> Option<usize> {
+        let archivers = self.restorer.orders.iter().filter(|(_, orders)| orders.is_archiver);
+        match Vec::from_iter(archivers)[..] {
+            [(node, _)] => Some(*node),
+            _ => None,
+        }
+    }
+
     /// Checks that the healthy cluster has exactly one archiver, and that another node takes over when it dies.
     pub(super) fn last_archiver(&mut self) {
         if !self.options.restores
@@ -197,13 +206,7 @@ impl World {
         {
             return;
         }
-        let only = |world: &World| match Vec::from_iter(
-            world.restorer.orders.iter().filter(|(_, orders)| orders.is_archiver),
-        )[..]
-        {
-            [(node, _)] => Some(*node),
-            _ => None,
-        };
+        let only = World::only_archiver;
         self.until(self.now + REPLACED_WITHIN_US, |world| only(world).is_some());
         let first =
             only(self).expect("violated ArchiverReplaced: not exactly one node is the archiver");

@@ -197,6 +197,9 @@ impl World {
             Action::AdminReply { request: super::restores::TURN, reply } => {
                 self.on_archive_orders(node, &reply)
             }
+            Action::AdminReply { request: super::busy::LIST_REQUEST, reply } => {
+                self.on_busy_list_reply(node, &reply)
+            }
             Action::AdminReply { reply, .. } if copies::is_copy(reply.id) => {
                 self.on_copy_reply(node, &reply)
             }

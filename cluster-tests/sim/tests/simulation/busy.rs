@@ -1,6 +1,6 @@
 //! Work beside clients that never pause.
 
-use packmaster_sim::switches::Switches;
+use packmaster_sim::switches::{Part, Switches};
 use packmaster_sim::{BusyWork, Options};
 
 use crate::seeds::{Length, short_and_long};
@@ -15,6 +15,7 @@ short_and_long!(
     a_promote_ends,
     a_restore_ends,
     load_meets_slow_parts_and_faults,
+    copies_leave_or_await_a_slave_that_lags,
 );
 
 fn run(length: Length, work: BusyWork) {
@@ -66,4 +67,19 @@ fn load_meets_slow_parts_and_faults(length: Length) {
         "proxy killed under load",
     ];
     length.demand(&total, &wanted);
+}
+
+fn copies_leave_or_await_a_slave_that_lags(length: Length) {
+    let total = length.run(1, 24, |seed| {
+        let slave = (seed / 3 % 2) as usize;
+        Options::with_switches(match seed % 3 {
+            0 => Switches::lagging_slave(slave, Part::Disk),
+            1 => Switches::lagging_slave(slave, Part::Downlink),
+            _ => Switches::lagging_slave_and_dead_one(slave),
+        })
+    });
+    length.demand(
+        &total,
+        &["archiver replaced for its lag", "list after a wait for a node that lags"],
+    );
 }
