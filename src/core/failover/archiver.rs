@@ -29,6 +29,8 @@ enum ArchiverFitness {
     Silent,
     NotInSync,
     Failed,
+    /// It cannot use the directory, as far as it knows without an attempt.
+    LacksDirectory,
     Lagging,
     Drained,
     /// It has recently lost the role because it lagged, and may lag again with the next burst of commits.
@@ -50,6 +52,8 @@ impl ArchiverChoice {
             ArchiverFitness::NotInSync
         } else if beat.archive_failed {
             ArchiverFitness::Failed
+        } else if beat.lacks_archive_directory {
+            ArchiverFitness::LacksDirectory
         } else if !catch_up.is_current() && !mutant!(LaggingArchiverStays) {
             ArchiverFitness::Lagging
         } else if view.state.maintenance().is_drained(id) {
@@ -78,7 +82,9 @@ impl ArchiverFitness {
         let why = match self {
             ArchiverFitness::Silent => "does not answer",
             ArchiverFitness::NotInSync => "is not in sync",
-            ArchiverFitness::Failed => "could not write to the archive",
+            ArchiverFitness::Failed | ArchiverFitness::LacksDirectory => {
+                "could not write to the archive"
+            }
             ArchiverFitness::Lagging | ArchiverFitness::HasLagged => match slow_part {
                 Some(part) => return format!("is behind: its {} is slow", part.text()),
                 None => "is behind",

@@ -57,7 +57,7 @@ fn the_master_takes_over_and_does_not_soon_give_the_role_back() {
 fn a_node_that_lags_is_better_than_one_that_cannot_write() {
     let mut cluster = with_archive();
     set_lag(&mut cluster, 3, true);
-    cluster.heartbeat_mut(1).archive_failed = true;
+    cluster.heartbeat_mut(1).lacks_archive_directory = true;
     cluster.heartbeat_mut(2).archive_failed = true;
     assert_eq!(archiver_after(&mut cluster, ARCHIVER_LAGGED_MS), 3);
     set_lag(&mut cluster, 2, true);

@@ -58,20 +58,19 @@ pub fn furthest_archive_report(cx: &Context) -> Option<&ArchiveReport> {
     reports.max_by_key(|report| (report.generation, report.seq, report.wall_us))
 }
 
-/// Whether this node has recently failed to archive or cannot use the directory, so that another node should archive.
-pub fn is_unable_to_archive(cx: &Context) -> bool {
+/// Whether this node has recently failed to archive, so that another node should be the archiver.
+pub fn has_archiving_failed_recently(cx: &Context) -> bool {
     // If the store is full, every node fails. A change of the archiver would only make the pruning start again.
     if cx.archive.is_pruning {
         return false;
     }
     let is_recent =
         cx.archive.report.as_ref().is_some_and(|(_, at)| cx.now.since_ms(*at) < ARCHIVE_FAILED_MS);
-    let has_error = own_archive_report(cx).is_some_and(|report| !report.error.is_empty());
-    (is_recent && has_error) || is_directory_unusable(cx)
+    is_recent && own_archive_report(cx).is_some_and(|report| !report.error.is_empty())
 }
 
-/// The archiver's own attempts count instead: it may just be creating the directory, or moving to a new folder.
-fn is_directory_unusable(cx: &Context) -> bool {
+/// Whether this node would fail as the archiver. For the archiver itself, only its attempts count.
+pub fn is_directory_unusable(cx: &Context) -> bool {
     let url_changed = cx.control.setting_changed(ARCHIVE_URL);
     let check = cx.archive.archive_directory.filter(|check| check.url_changed == url_changed);
     let is_usable = |check: ArchiveDirectory| {
