@@ -71,7 +71,7 @@ fn load_meets_slow_parts_and_faults(length: Length) {
 
 fn copies_leave_or_await_a_slave_that_lags(length: Length) {
     let total = length.run(1, 24, |seed| {
-        let slave = (seed / 3 % 2) as usize;
+        let slave = (1 - seed / 3 % 2) as usize;
         Options::with_switches(match seed % 3 {
             0 => Switches::lagging_slave(slave, Part::Disk),
             1 => Switches::lagging_slave(slave, Part::Downlink),
