@@ -21,6 +21,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 pub(crate) mod again;
+pub mod batch;
 pub mod block_repair;
 mod block_table;
 pub mod checked;

@@ -117,6 +117,8 @@ struct DiskView {
     promise: u64,
     /// A disk operation has failed, perhaps after a part of a write. The process is about to exit.
     hurt: bool,
+    /// Where the next task of the disk writes, if that is an append.
+    next_append_offset: Option<u64>,
     /// A base that was built on this node was wrong.
     spoilt: bool,
     /// A read of this disk has failed or been misdirected.

@@ -533,7 +533,7 @@ impl Core {
                     self.file_checker.on_checked(looked, cx);
                 }
             }
-            Purpose::SetAside | Purpose::Housekeeping => {}
+            Purpose::SetAside | Purpose::AppendPart | Purpose::Housekeeping => {}
         }
     }
 

@@ -166,6 +166,13 @@ pub enum DiskTask {
     },
 }
 
+impl DiskTask {
+    /// 0 unless the task is an append. Other tasks write little.
+    pub(crate) fn appended_bytes(&self) -> u64 {
+        if let DiskTask::Append { bytes, .. } = self { bytes.len() as u64 } else { 0 }
+    }
+}
+
 /// The result of a task.
 #[derive(Clone, Serialize, Deserialize)]
 pub enum DiskTaskResult {

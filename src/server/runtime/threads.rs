@@ -18,6 +18,8 @@ use packmaster_core::node::io::Input;
 use packmaster_core::pack::{
     Job, JobError, JobOutcome, JobRateLimiter, JobRateLimits, JobStepResult,
 };
+use packmaster_core::replication::transfer::TransferSettings;
+use packmaster_core::storage::batch::BatchLimit;
 use packmaster_core::storage::checked::CheckedDisk;
 use packmaster_core::storage::file_check::Displaced;
 use packmaster_core::storage::task::{DiskTask, DiskTaskExecutor};
@@ -85,8 +87,8 @@ impl<T> Worker<T> {
     }
 }
 
-/// Performs disk tasks. All tasks that wait share their syncs. If several came together recently, the thread first
-/// yields to others, since their tasks may share the sync as well.
+/// Performs disk tasks. The tasks that wait share their syncs, up to a `BatchLimit`. If several came together
+/// recently, the thread first yields to others, since their tasks may share the sync as well.
 pub fn start_disk_worker(
     disk: Arc<dyn Disk>,
     to_core: InputSender,
@@ -96,18 +98,28 @@ pub fn start_disk_worker(
     let work = move |tasks: Receiver<Vec<(u64, DiskTask)>>| {
         wait_for_removed_directory(&to_core);
         let mut several = false;
-        while let Ok(mut batch) = tasks.recv() {
-            batch.extend(tasks.try_iter().flatten());
-            several |= batch.len() > 1;
+        let mut limit = BatchLimit::new(TransferSettings::default().piece_max);
+        let mut waiting = Vec::new();
+        loop {
+            if waiting.is_empty() {
+                let Ok(first) = tasks.recv() else { break };
+                waiting = first;
+            }
+            waiting.extend(tasks.try_iter().flatten());
+            several |= waiting.len() > 1;
             let yields = if several { YIELDS_BEFORE_DISK_BATCH } else { 0 };
             for _ in 0..yields {
                 std::thread::yield_now();
-                batch.extend(tasks.try_iter().flatten());
+                waiting.extend(tasks.try_iter().flatten());
             }
+            let later = waiting.split_off(limit.begin_batch(&waiting));
+            let batch = std::mem::replace(&mut waiting, later);
+            let began = Instant::now();
             several = batch.len() > 1;
             syncs.on_sync_started();
             let done = performer.perform(&*disk, batch);
             syncs.on_sync_ended();
+            limit.end_batch(began.elapsed().as_micros() as u64, waiting.is_empty());
             to_core
                 .put_all(done.into_iter().map(|(task, result)| Input::DiskDone { task, result }));
         }

@@ -451,16 +451,25 @@ impl Ledger {
             let acknowledged = &mut self.disks[from].acknowledged;
             *acknowledged = (*acknowledged).max((reply.epoch, tip.seq));
         }
-        // A torn append is cut off before the node says anything.
+        // A torn append is cut off before the node says anything. One whose next part waits for the disk is not torn.
         let view = &self.disks[from];
         let is_it = |file: &&File| file.seal.is_some_and(|seal| seal[..] == *reply.base_hash);
-        let rest = view.files.values().find(is_it).map_or(0, |file| file.len - file.parsed_to);
+        let file = view
+            .files
+            .values()
+            .find(is_it)
+            .filter(|file| view.next_append_offset != Some(file.len as u64));
+        let rest = file.map_or(0, |file| file.len - file.parsed_to);
         assert!(
             rest == 0 || view.hurt || view.fate != DiskCondition::Sound,
             "violated WholeTransactions: node {} acknowledges, but its file ends with {rest} bytes that are no \
              transaction",
             from + 1
         );
+    }
+
+    pub fn set_next_append_offset(&mut self, node: usize, offset: Option<u64>) {
+        self.disks[node].next_append_offset = offset;
     }
 
     /// Checks that a node which answers clients as master has opened its epoch: a majority of the disks has a

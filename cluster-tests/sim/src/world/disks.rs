@@ -21,14 +21,21 @@ impl World {
     pub(super) fn disk_next(&mut self, node: usize) {
         let life = self.hosts[node].life;
         let slow = self.hosts[node].slow;
+        let now = self.now;
         let process = self.process(node);
         if process.disk_busy || process.tasks.is_empty() {
             return;
         }
         process.disk_busy = true;
-        process.batch = process.tasks.len();
+        process.batch = process.batch_limit.begin_batch(&process.tasks);
+        process.batch_start = (now, process.batch == process.tasks.len());
         let after = self.rng.delay(20, 2000) * slow + self.write_waiting_us(node);
         self.at(after, Event::DiskRun { node, life });
+    }
+
+    pub(super) fn next_append_offset(&self, node: usize) -> Option<u64> {
+        let (_, task) = self.hosts[node].process.as_ref()?.tasks.first()?;
+        if let DiskTask::Append { offset, .. } = task { Some(*offset) } else { None }
     }
 
     /// Checks how much waits on the disk's thread for the file of a later generation. A step has hashed what it queues
@@ -117,7 +124,11 @@ impl World {
         node: usize,
         results: Vec<(u64, Result<DiskTaskResult, DiskError>)>,
     ) {
-        self.process(node).disk_busy = false;
+        let now = self.now;
+        let process = self.process(node);
+        process.disk_busy = false;
+        let (began, has_kept_up) = process.batch_start;
+        process.batch_limit.end_batch(now - began, has_kept_up);
         for (task, result) in results {
             if let Err(error) = &result {
                 self.was_hurt(node, error);

@@ -7,6 +7,7 @@ use packmaster_core::node::{Core, Input};
 use packmaster_core::pack::{Job, JobRateLimiter, JobRateLimits};
 use packmaster_core::raft::RaftLog;
 use packmaster_core::recorder::Recorder;
+use packmaster_core::storage::batch::BatchLimit;
 use packmaster_core::storage::task::{DiskTask, DiskTaskExecutor};
 use packmaster_core::types::Now;
 use packmaster_proto::control::RaftRecord;
@@ -33,6 +34,9 @@ pub(super) struct Process {
     pub(super) tasks: Vec<(u64, DiskTask)>,
     /// Number of tasks that are being written. Later tasks wait until all of these are done, as in `runtime::threads`.
     pub(super) batch: usize,
+    pub(super) batch_limit: BatchLimit,
+    /// When the present batch began, and whether it has all tasks that waited then.
+    pub(super) batch_start: (u64, bool),
     pub(super) disk_busy: bool,
     pub(super) performer: DiskTaskExecutor,
     pub(super) records: VecDeque<(u64, RaftRecord)>,

@@ -259,7 +259,9 @@ impl World {
         if self.options.physics.is_none() {
             return 0;
         }
-        let bytes = self.unwritten_bytes(node);
+        let process = self.process(node);
+        let batch = process.tasks[..process.batch].iter();
+        let bytes = batch.map(|(_, task)| physics::disk_bytes(task)).sum();
         // A job takes half of the disk.
         let is_shared = self.options.busy.is_some() && !self.process(node).jobs.is_empty();
         let takes_us = us(bytes, self.disk_rate(node)) * if is_shared { 2 } else { 1 };

@@ -31,6 +31,7 @@ impl World {
     pub(super) fn send(&mut self, from: usize, to: usize, message: PeerMessage) {
         let lived_us = self.lived_us(from);
         let round_us = self.hosts[from].process.as_ref().map_or(0, |process| process.round_us);
+        self.ledger.set_next_append_offset(from, self.next_append_offset(from));
         self.ledger.on_send(from, (lived_us, round_us), &message);
         if let Some(Kind::Beat(beat)) = &message.kind {
             let promises = beat.views.iter().map(|view| (view.node, view.promised));

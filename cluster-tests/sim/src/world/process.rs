@@ -11,6 +11,7 @@ use packmaster_core::node::{FOLLOW_BYTES, Setup, Timing, start};
 use packmaster_core::pack::JobRateLimits;
 use packmaster_core::recorder::{Outcome, Recorder, Recording, RecordingHeader, recorded};
 use packmaster_core::replication::transfer::TransferSettings;
+use packmaster_core::storage::batch::BatchLimit;
 use packmaster_core::storage::checked::CheckedDisk;
 use packmaster_core::storage::reserve;
 use packmaster_core::storage::task::{CURRENT, DiskTaskExecutor};
@@ -261,6 +262,8 @@ impl World {
             wake_at: None,
             tasks: Vec::new(),
             batch: 0,
+            batch_limit: BatchLimit::new(SIM_PACING.piece_max),
+            batch_start: (0, true),
             disk_busy: false,
             performer: DiskTaskExecutor::waiting_for_space(),
             records: VecDeque::new(),

@@ -24,6 +24,8 @@ const ELECTION_MARKER_INTERVAL_MS: u64 = 120_000;
 pub enum DiskTaskPurpose {
     /// Transactions were appended to the current file, up to `tip`.
     Append { generation: Generation, tip: Tip },
+    /// A part of a long append was written to the current file. The last part has the purpose `Append`.
+    AppendPart,
     /// Transactions were appended to the next generation's file, up to `tip`.
     AppendNext { generation: Generation, tip: Tip },
     /// The promise of this epoch is stored.
@@ -61,7 +63,13 @@ pub enum DiskTaskPurpose {
 impl DiskTaskPurpose {
     /// Whether the task is a `DiskTask::Append`.
     pub fn is_append(&self) -> bool {
-        matches!(self, Self::Append { .. } | Self::AppendNext { .. } | Self::BaseBlock { .. })
+        matches!(
+            self,
+            Self::Append { .. }
+                | Self::AppendPart
+                | Self::AppendNext { .. }
+                | Self::BaseBlock { .. }
+        )
     }
 }
 
@@ -117,11 +125,7 @@ impl PendingDiskTasks {
     /// Registers a task that is given to the disk, and returns its number.
     pub fn register_task(&mut self, purpose: DiskTaskPurpose, work: &DiskTask, now: Now) -> u64 {
         self.last_task_id += 1;
-        let write_bytes = match work {
-            DiskTask::Append { bytes, .. } => bytes.len() as u64,
-            // Other tasks write little.
-            _ => 0,
-        };
+        let write_bytes = work.appended_bytes();
         self.pending_write_bytes += write_bytes;
         let task = PendingDiskTask { purpose, queued_at: now, write_bytes };
         self.unfinished.insert(self.last_task_id, task);
@@ -203,12 +207,20 @@ impl LocalFile {
     }
 }
 
-/// Writes `bytes`, which must be everything that was appended since `offset`.
-pub fn write_appended(offset: u64, bytes: Bytes, cx: &mut Context) {
+/// Writes `bytes`, which must be everything that was appended since `offset`. A long append is divided, so that
+/// the disk can report its progress (`storage::batch`).
+pub fn write_appended(mut offset: u64, mut bytes: Bytes, cx: &mut Context) {
     let tip = cx.file.shelf.tip();
     assert_eq!(offset + bytes.len() as u64, tip.offset, "all that was appended is written");
     let purpose = DiskTaskPurpose::Append { generation: cx.file.shelf.generation(), tip };
     let file = cx.file.shelf.file();
+    let part_bytes = cx.setup.pacing.piece_max;
+    while bytes.len() as u64 > part_bytes {
+        let part = bytes.split_to(part_bytes as usize);
+        let work = DiskTask::Append { file: file.clone(), offset, bytes: part };
+        cx.queue_task(DiskTaskPurpose::AppendPart, work);
+        offset += part_bytes;
+    }
     cx.queue_task(purpose, DiskTask::Append { file, offset, bytes });
 }
 
