@@ -411,6 +411,7 @@ mutants! {
     DiskQueueUnbounded: "the master takes no commit while too much waits for its own disk", "packmaster 0.8.0";
     WindowIgnoresMemory: "a slave is sent no more at a time than its memory limit allows", "packmaster 0.8.0";
     DiskBatchUnbounded: "a slow disk reports its progress about once a second, also in a long commit", "packmaster 0.8.0";
+    HeldCommitsUnbounded: "the master keeps only so many bytes of commits that wait", "packmaster 0.8.0";
     // Commits and memory.
     ResentWithoutEnd: "a commit is abandoned after a few masters have failed with it", "packmaster 0.6.0";
     ResentForNobody: "a commit whose client has left is not sent again after a failure", "packmaster 0.6.0";

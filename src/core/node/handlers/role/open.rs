@@ -15,6 +15,7 @@ mod handover;
 mod held;
 mod large_commits;
 mod oids;
+mod overflow;
 mod progress;
 mod register;
 
@@ -55,6 +56,7 @@ pub struct OpenMaster {
     answers: CommitAnswers,
     announced: announced::AnnouncedCommits,
     held: HeldCommits,
+    dropped: overflow::DroppedCommits,
     handover: HandoverCommitHold,
     /// The large commit that is being built. Other commits wait for it.
     large_commit: Option<LargeCommit>,
@@ -79,6 +81,7 @@ impl OpenMaster {
             answers: CommitAnswers::default(),
             announced: Default::default(),
             held: HeldCommits::default(),
+            dropped: Default::default(),
             handover: HandoverCommitHold::default(),
             large_commit: None,
             commit_space: CommitSpace::new(voters),
@@ -118,7 +121,8 @@ impl OpenMaster {
             Request::Commit(commit) => {
                 self.announced.on_arrived(&asker);
                 if check_commit_plausible(&asker, &commit, cx) {
-                    return self.on_commit(asker, commit, cx);
+                    self.on_commit(asker, commit, cx)?;
+                    self.drop_commit_if_too_many_wait(asker, cx);
                 }
             }
             Request::CommitAgain { commit_id, full_send_count, announced } => {
@@ -233,6 +237,7 @@ impl OpenMaster {
     pub(super) fn poll(&mut self, cx: &mut Context) {
         self.oids.request_block_if_low(self.epoch(), &self.registered, cx);
         self.syncs.poll(&self.replicator, cx);
+        self.dropped.forget_abandoned(cx.now);
         self.poll_commits_without_space(cx);
         loop {
             self.poll_held_commits_and_turns(cx);

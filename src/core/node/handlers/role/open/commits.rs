@@ -200,7 +200,9 @@ impl OpenMaster {
                 send_answer(asker, MasterAnswer::Committed(seq), cx);
             }
             Some(seq) => self.on_appended_commit_repeated(seq, asker, cx),
-            None if self.is_commit_held(&asker) => self.on_held_commit_repeated(asker, cx),
+            None if self.is_commit_held(&asker) || self.keeps_dropped_commit_waiting(asker, cx) => {
+                self.on_held_commit_repeated(asker, cx)
+            }
             // The commit did not arrive, or was in conflict. The master decides when it has the whole commit again.
             None => self.announced.on_missing_commit(asker, id, copy, announced, cx),
         }
@@ -288,6 +290,9 @@ impl OpenMaster {
         };
         let mut waits = self.held.waits(wait_for_pause, cx);
         waits.extend(self.announced.waits(cx).chain(self.commit_space.waits()));
+        if let Some(kept) = self.held.oldest().or_else(|| self.commit_space.oldest()) {
+            waits.extend(self.dropped.waits(&kept.client_name));
+        }
         waits
     }
 

@@ -119,6 +119,24 @@ impl CommitSpace {
         self.waiting.iter().any(|waiting| waiting.request_key == *asker)
     }
 
+    pub fn waiting_bytes(&self) -> u64 {
+        self.waiting.iter().map(|waiting| waiting.commit.bytes()).sum()
+    }
+
+    pub fn oldest(&self) -> Option<&ForwardedCommit> {
+        self.waiting.first().map(|waiting| &*waiting.commit)
+    }
+
+    /// The commit that began to wait last, if it is that of `asker`.
+    pub fn newest_from(&self, asker: &RequestKey) -> Option<&ForwardedCommit> {
+        let newest = self.waiting.last().filter(|waiting| waiting.request_key == *asker);
+        newest.map(|waiting| &*waiting.commit)
+    }
+
+    pub fn drop_commit(&mut self, asker: &RequestKey) {
+        self.waiting.retain(|waiting| waiting.request_key != *asker);
+    }
+
     pub fn waits(&self) -> impl Iterator<Item = Wait> {
         let commits = self.waiting.iter().map(|waiting| &waiting.commit);
         commits.map(|commit| Wait::for_cluster(&commit.client_name, WaitCause::DiskSpace))

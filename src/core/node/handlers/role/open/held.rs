@@ -33,6 +33,7 @@ pub struct HeldCommits {
 pub struct HeldCommit {
     pub(super) asker: RequestKey,
     pub(super) commit: Arc<ForwardedCommit>,
+    bytes: u64,
     /// The kind and the client of the turn that delays the commit. None: it has arrived during a pause.
     awaited_turn: Option<(TurnKind, ClientName)>,
 }
@@ -49,7 +50,7 @@ impl HeldCommits {
 
     pub fn hold_during_pause(&mut self, asker: RequestKey, commit: Arc<ForwardedCommit>) {
         self.is_check_due = true;
-        self.commits.push(HeldCommit { asker, commit, awaited_turn: None });
+        self.commits.push(HeldCommit { asker, bytes: commit.bytes(), commit, awaited_turn: None });
     }
 
     pub fn hold_for_turn_or_return(
@@ -68,7 +69,7 @@ impl HeldCommits {
         self.turn_queue.set_awaits_room(session, asker.request_id, false);
         // The data has arrived, and other commits must not wait for an attempt turn because this one does.
         self.turn_queue.end_commit_turn(session, asker.request_id);
-        self.commits.push(HeldCommit { asker, commit, awaited_turn });
+        self.commits.push(HeldCommit { asker, bytes: commit.bytes(), commit, awaited_turn });
         None
     }
 
@@ -143,6 +144,23 @@ impl HeldCommits {
 
     pub fn count(&self) -> usize {
         self.commits.len()
+    }
+
+    pub fn bytes(&self) -> u64 {
+        self.commits.iter().map(|held| held.bytes).sum()
+    }
+
+    pub fn oldest(&self) -> Option<&ForwardedCommit> {
+        self.commits.first().map(|held| &*held.commit)
+    }
+
+    /// The commit that was delayed last, if it is that of `asker`.
+    pub fn newest_from(&self, asker: &RequestKey) -> Option<&ForwardedCommit> {
+        self.commits.last().filter(|held| held.asker == *asker).map(|held| &*held.commit)
+    }
+
+    pub fn drop_commit(&mut self, asker: &RequestKey) {
+        self.commits.retain(|held| held.asker != *asker);
     }
 
     pub fn contains(&self, asker: &RequestKey) -> bool {
