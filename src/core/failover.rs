@@ -5,7 +5,8 @@
 //! generation switch, a master's restart and the first election are one procedure: fence, collect reports from a
 //! majority, elect the greatest position. `packs` is the controller's part for packs, and `progress` says how long it
 //! waits for something. `flow` finds links that carry heartbeats but no data, and `stalls` acts on them.
-//! `speed` extends time limits for slow disks and long round trips.
+//! `speed` extends time limits for slow disks and long round trips, and `slow_master` relieves a master whose disk is
+//! too slow for the clients.
 //!
 //! Safety does not depend on this module. The compare-and-set of the commands, the voters' promises and the quorum
 //! provide it.
@@ -26,6 +27,7 @@ pub(crate) mod progress;
 mod promote;
 mod recovered;
 pub(crate) mod silence;
+mod slow_master;
 pub(crate) mod speed;
 mod stalls;
 mod timing;

@@ -412,6 +412,12 @@ mutants! {
     WindowIgnoresMemory: "a slave is sent no more at a time than its memory limit allows", "packmaster 0.8.0";
     DiskBatchUnbounded: "a slow disk reports its progress about once a second, also in a long commit", "packmaster 0.8.0";
     HeldCommitsUnbounded: "the master keeps only so many bytes of commits that wait", "packmaster 0.8.0";
+    SlowMasterStays: "a master whose disk keeps delaying commits hands over", "packmaster 0.8.0";
+    HandoverToEqualDisk: "a slow master hands over only if a majority has clearly faster disks", "design";
+    HandoverBackAndForth: "a node that has handed over for its disk does not take over for that reason soon", "design";
+    HandoverUnderLocal: "a slow master does not hand over under durability local", "design";
+    HandoverDuringPack: "a slow master does not hand over during a pack", "design";
+    HandoverDuringPause: "a slow master does not hand over during a pause", "design";
     // Commits and memory.
     ResentWithoutEnd: "a commit is abandoned after a few masters have failed with it", "packmaster 0.6.0";
     ResentForNobody: "a commit whose client has left is not sent again after a failure", "packmaster 0.6.0";

@@ -50,6 +50,7 @@ pub const PROBLEM_KINDS: &[ProblemKind] = &[
     problem_kind("node_down", Warning, nodes::find_down_nodes),
     problem_kind("node_quarantined", Warning, nodes::find_quarantined_nodes),
     problem_kind("node_failing", Warning, nodes::find_failing_nodes),
+    problem_kind("master_disk_slow", Warning, load::find_slow_master),
     problem_kind("falling_behind", Warning, load::find_outrun_work),
     problem_kind("node_not_in_sync", Warning, nodes::find_voters_not_in_sync),
     problem_kind("learner_not_in_sync", Warning, nodes::find_learners_not_in_sync),

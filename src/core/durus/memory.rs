@@ -116,6 +116,10 @@ impl<K: Copy + PartialEq> CommitRoom<K> {
         self.claims.iter().any(|claim| claim.key == key && claim.is_granted)
     }
 
+    pub fn is_any_waiting(&self) -> bool {
+        self.claims.iter().any(|claim| !claim.is_granted)
+    }
+
     pub fn release(&mut self, key: K) {
         self.claims.retain(|claim| claim.key != key);
     }

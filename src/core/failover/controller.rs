@@ -22,6 +22,7 @@ use super::packs::{self, PackScheduler};
 pub use super::progress::PromoteRequest;
 use super::progress::{OpeningProgress, PendingPromotion, PromoteStep};
 pub use super::promote::may_promote;
+use super::slow_master::HandoverObstacle;
 use super::stalls::{self, StallFailoverState};
 pub use super::timing::Timing;
 pub use super::view::ControllerView;
@@ -91,6 +92,7 @@ pub struct Controller {
     pub(super) pack_scheduler: PackScheduler,
     pub(super) maintenance_timers: MaintenanceTimers,
     pub(super) stall_failover: StallFailoverState,
+    pub(super) slow_master_obstacle: Option<HandoverObstacle>,
     last_alarm: Option<String>,
     /// Why no master can be elected: data may be missing, and no report that is still expected can prove otherwise.
     election_blocked_reason: Option<String>,
@@ -122,6 +124,15 @@ impl Controller {
         self.election_blocked_reason.as_deref()
     }
 
+    /// Why a master whose disk keeps delaying commits does not hand over, for this leader's reports.
+    pub(crate) fn why_slow_master_stays(&self) -> Option<HandoverObstacle> {
+        self.slow_master_obstacle
+    }
+
+    pub(super) fn is_promote_waiting(&self) -> bool {
+        self.pending_promotion.as_ref().is_some_and(PendingPromotion::is_waiting)
+    }
+
     /// Records a voter's answer to `ControllerAction::AskFence`. Its newest report counts.
     pub fn on_position_report(&mut self, from: NodeId, report: VoterPositionReport) {
         self.position_reports.insert(from, report);
@@ -130,6 +141,7 @@ impl Controller {
     /// Returns what must be done now. To be called often: some decisions depend only on the time.
     pub fn decide_next_actions(&mut self, view: &ControllerView<'_>) -> Vec<ControllerAction> {
         let mut out = Vec::new();
+        self.slow_master_obstacle = None;
         if view.state.pending_election().is_none() {
             self.election_blocked_reason = None;
         }
@@ -378,6 +390,7 @@ impl Controller {
         }
         self.continue_promote(view, master, out);
         self.hand_over_as_planned(view, master, out);
+        self.relieve_slow_master(view, master, out);
     }
 
     /// Fences for a promote once its target has nearly caught up. Until then the present master continues.

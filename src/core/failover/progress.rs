@@ -173,6 +173,10 @@ impl PendingPromotion {
         }
     }
 
+    pub(super) fn is_waiting(&self) -> bool {
+        self.cancel_reason.is_none()
+    }
+
     /// Decides the next step of the promote. Called while `master` is open.
     pub(super) fn decide_next_step(
         &mut self,

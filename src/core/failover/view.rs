@@ -3,6 +3,7 @@
 use packmaster_proto::control::Beat;
 
 use super::health::{PeerHealthTable, PeerLiveness};
+use super::slow_master;
 use super::speed::{ClusterSpeed, Steps};
 use super::timing::Timing;
 use crate::control::State;
@@ -144,7 +145,12 @@ impl ControllerView<'_> {
                 .with_maintenance(self.state.maintenance())
         };
         let ready = self.state.voters().into_iter().filter(can_take_over);
-        // Clients would wait until a node that is not current has caught up.
-        ready.max_by_key(|id| (self.catch_up(*id).is_current(), candidate(*id)))
+        // Clients would wait until a node that is not current has caught up. And a priority must not bring back a node
+        // that has handed over for its slow disk.
+        ready.max_by_key(|id| {
+            let rank = candidate(*id);
+            let is_preferred = !rank.is_last_resort && !slow_master::is_relieved(self, *id);
+            (self.catch_up(*id).is_current(), is_preferred, rank)
+        })
     }
 }

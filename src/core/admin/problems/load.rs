@@ -10,7 +10,7 @@ use crate::admin::render::{format_ms_whole, milliseconds};
 use crate::admin::status::catch_up::awaited_voter;
 use crate::durus::COMMITS_IN_MEMORY;
 use crate::durus::memory::describe_oversized;
-use crate::next_step::ctl;
+use crate::next_step::{ctl, printable};
 use crate::policy::catch_up::{CatchUp, SlowPart};
 use crate::policy::gain::Shortfall;
 use crate::types::bytes_text;
@@ -98,6 +98,31 @@ pub(super) fn find_slow_disks(facts: &Facts<'_>) -> Vec<Finding> {
         )
     };
     facts.advice.iter().filter_map(finding).collect()
+}
+
+pub(super) fn find_slow_master(facts: &Facts<'_>) -> Vec<Finding> {
+    let view = facts.view;
+    let Some(master) = view.open_master() else { return Vec::new() };
+    let Some(beat) = view.fresh_beat(master).filter(|beat| beat.commits_wait_for_disk) else {
+        return Vec::new();
+    };
+    let name = view.name(master);
+    let rate = match beat.disk_bytes_per_s {
+        0 => String::new(),
+        bytes => format!(", which writes {}/s", bytes_text(bytes)),
+    };
+    // A leader of 0.8.0 neither hands over nor says why.
+    let leader = view.raft_leader.and_then(|id| view.fresh_beat(id));
+    let stays = match leader.map_or("", |beat| &beat.report().slow_master_stays) {
+        "" => String::new(),
+        why => format!(" {name} does not hand over, because {}.", printable(why)),
+    };
+    let text = format!("Commits keep waiting for the disk of the master {name}{rate}.{stays}");
+    let why = format!(
+        "shows which clients write. The waits end when they write less. Otherwise {}",
+        lag::remedy(&name, SlowPart::Disk)
+    );
+    vec![Finding::new(text, ctl("top", why)).about(&name).suggest()]
 }
 
 /// The status knows only the last second, and one large commit is slow too. So this is no warning.

@@ -79,6 +79,8 @@ impl ControllerRunner {
 
     pub(in crate::node) fn fill_node_report(&self, report: &mut NodeReport) {
         report.promote = self.controller.promote_progress();
+        let obstacle = self.controller.why_slow_master_stays();
+        report.slow_master_stays = obstacle.map(|why| why.to_string()).unwrap_or_default();
     }
 
     pub(in crate::node) fn fill_heartbeat(&self, beat: &mut Beat) {

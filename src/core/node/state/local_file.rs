@@ -3,6 +3,7 @@
 mod acknowledged;
 mod cut_back;
 mod damage;
+mod disk_rate;
 mod follow;
 mod garbage;
 mod losses;

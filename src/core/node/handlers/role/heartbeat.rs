@@ -97,6 +97,14 @@ impl Role {
         if let Role::Master(master) = self {
             master.fill_heartbeat(beat, cx);
         }
+        // The rate changes with every write, and only a handover needs it.
+        let masters_beat = match self {
+            Role::Slave(slave) => cx.peers.health().heartbeat(slave.master()),
+            _ => Some(&*beat),
+        };
+        if masters_beat.is_some_and(|beat| beat.commits_wait_for_disk) {
+            beat.disk_bytes_per_s = local_file::disk_bytes_per_s(cx).unwrap_or(0);
+        }
     }
 
     pub fn fill_report(&self, report: &mut NodeReport, cx: &Context) {

@@ -10,6 +10,7 @@ pub(super) mod acknowledged;
 mod announced;
 pub(super) mod asker;
 mod commits;
+mod disk_delays;
 pub(super) mod full_disks;
 mod handover;
 mod held;
@@ -57,6 +58,7 @@ pub struct OpenMaster {
     announced: announced::AnnouncedCommits,
     held: HeldCommits,
     dropped: overflow::DroppedCommits,
+    disk_delays: disk_delays::DiskDelays,
     handover: HandoverCommitHold,
     /// The large commit that is being built. Other commits wait for it.
     large_commit: Option<LargeCommit>,
@@ -82,6 +84,7 @@ impl OpenMaster {
             announced: Default::default(),
             held: HeldCommits::default(),
             dropped: Default::default(),
+            disk_delays: Default::default(),
             handover: HandoverCommitHold::default(),
             large_commit: None,
             commit_space: CommitSpace::new(voters),
@@ -246,6 +249,7 @@ impl OpenMaster {
                 break;
             }
         }
+        self.observe_disk_delays(cx);
         self.answer_first_root_waiters(cx);
         self.replicator.send_appends_to_slaves(cx);
     }
@@ -291,6 +295,7 @@ impl OpenMaster {
         }
         let caught_up = self.handover.caught_up_target(&self.replicator, cx);
         beat.drained_for = caught_up.map_or(0, |slave| slave.0);
+        beat.commits_wait_for_disk = self.disk_delays.is_lasting();
     }
 
     pub(super) fn fill_report(&self, report: &mut NodeReport, cx: &Context) {

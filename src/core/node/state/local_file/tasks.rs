@@ -6,6 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::LocalFile;
+use super::disk_rate::DiskRateMeter;
 use super::slow_syncs::SlowSyncs;
 use crate::delays::{DISK_STUCK_MS, NOTE_SYNCED_MS};
 use crate::failover::speed::RecentDuration;
@@ -97,6 +98,7 @@ pub struct PendingDiskTasks {
     pending_write_bytes: u64,
     /// When the last task ended. The next task has waited for the disk until then.
     last_task_end_time: Now,
+    rate_meter: DiskRateMeter,
     slow_syncs: SlowSyncs,
     last_sample_time: Now,
     recent_sync_duration: RecentDuration,
@@ -122,6 +124,11 @@ impl PendingDiskTasks {
         took_ms.saturating_sub(bytes_ms)
     }
 
+    /// How long the oldest task has waited for the disk.
+    pub fn oldest_task_age_ms(&self, now: Now) -> u64 {
+        self.unfinished.first_key_value().map_or(0, |(_, task)| now.since_ms(task.queued_at))
+    }
+
     /// Registers a task that is given to the disk, and returns its number.
     pub fn register_task(&mut self, purpose: DiskTaskPurpose, work: &DiskTask, now: Now) -> u64 {
         self.last_task_id += 1;
@@ -135,7 +142,9 @@ impl PendingDiskTasks {
     /// Ends a task, and returns why it was started; None if there is no such task.
     fn finish_task(&mut self, id: u64, now: Now, bytes_per_s_min: u64) -> Option<DiskTaskPurpose> {
         let task = self.unfinished.remove(&id)?;
-        self.last_task_end_time = now;
+        let last_end = std::mem::replace(&mut self.last_task_end_time, now);
+        let began = std::cmp::max_by_key(task.queued_at, last_end, |time| time.mono_us);
+        self.rate_meter.record(task.write_bytes, began, now);
         let is_one_sync =
             task.write_bytes > 0 || matches!(task.purpose, DiskTaskPurpose::Promise { .. });
         if is_one_sync && task.queued_at.mono_us >= self.last_sample_time.mono_us {
@@ -281,6 +290,11 @@ pub fn disk_stuck_ms(cx: &Context) -> Option<u64> {
 /// Ends a task that the disk has finished or failed, and returns its purpose; None if the task is unknown.
 pub fn finish_disk_task(task: u64, cx: &mut Context) -> Option<DiskTaskPurpose> {
     cx.tasks.finish_task(task, cx.now, cx.setup.timing.disk_bytes_per_s_min)
+}
+
+/// At least how fast the disk writes. None if it has had too little to write to tell.
+pub fn disk_bytes_per_s(cx: &Context) -> Option<u64> {
+    cx.tasks.rate_meter.bytes_per_s(cx.setup.pacing.piece_max)
 }
 
 pub fn slow_sync_ms_to_report(cx: &Context) -> Option<u64> {

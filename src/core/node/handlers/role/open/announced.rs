@@ -80,11 +80,23 @@ impl AnnouncedCommits {
             .any(|(asker, commit)| commit.session == session && !self.holds_room(*asker))
     }
 
+    pub fn is_any_waiting(&self) -> bool {
+        self.room.is_any_waiting()
+    }
+
     pub fn waits(&self, cx: &Context) -> impl Iterator<Item = Wait> {
         let name = |asker| &self.commits[&asker].client_name;
         let claims = self.room.waiting_claims(greatest_commit_bytes(cx));
+        let is_committed = |holder| {
+            let seq = cx.file.commit_checker().seq_of_commit(self.commits[&holder].id);
+            seq.is_some_and(|seq| seq <= cx.file.committed())
+        };
         claims.map(move |(asker, holder)| {
-            Wait::for_client(name(asker), WaitCause::Memory, name(holder))
+            if is_committed(holder) {
+                Wait::for_cluster(name(asker), WaitCause::MasterDisk)
+            } else {
+                Wait::for_client(name(asker), WaitCause::Memory, name(holder))
+            }
         })
     }
 
