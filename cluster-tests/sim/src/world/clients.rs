@@ -101,7 +101,10 @@ impl World {
         if node < self.hosts.len() {
             self.put(node, Input::ClientOpened { conn: ConnId(conn), access: Default::default() });
         }
-        if self.options.slow_job == Some(SlowJob::Uploads) || self.options.crowding.is_some() {
+        if self.options.slow_job == Some(SlowJob::Uploads)
+            || self.options.crowding.is_some()
+            || self.queues.held_bytes_max.is_some()
+        {
             match node.checked_sub(self.hosts.len()) {
                 Some(proxy) => self.put_proxy(proxy, naming_input(conn, client)),
                 None => self.put(node, naming_input(conn, client)),

@@ -39,6 +39,9 @@ impl World {
                     match fence.reason() {
                         Reason::Promote if fence.scheduled != 0 => "election: scheduled promote",
                         Reason::Promote if fence.asked_by.ends_with("(drain)") => "election: drain",
+                        Reason::Promote if fence.asked_by.ends_with("slow disk") => {
+                            "election: slow disk"
+                        }
                         Reason::Promote => "election: promote",
                         Reason::MasterDead => "election: closed connections",
                         Reason::MasterSilent if fence.why.ends_with("than usual") => {

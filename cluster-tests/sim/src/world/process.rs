@@ -117,6 +117,10 @@ impl World {
                     0 => usual.session_bytes_max,
                     _ => usual.record_bytes_max + room,
                 },
+                commits_waiting_bytes_max: self
+                    .queues
+                    .held_bytes_max
+                    .unwrap_or(usual.commits_waiting_bytes_max),
                 ..usual
             },
             found_after_ms: if self.options.spares > 0 { CREATE_CLUSTER_AFTER_MS } else { 0 },

@@ -5,12 +5,14 @@
 
 use std::collections::BTreeMap;
 
+use packmaster_core::durus::waits::WaitCause;
 use packmaster_core::storage::task::{DiskTask, generation_of};
 use packmaster_proto::control::PeerMessage;
 use packmaster_proto::control::peer_message::Kind;
 use prost::Message as _;
 
 use super::proxies::ProxyEvent;
+use super::waits::client_named;
 use super::{Event, World};
 use crate::physics::SCALE;
 
@@ -29,6 +31,8 @@ pub(super) struct QueueChecker {
     /// For each node, the longest part of a file that it has fetched at once.
     longest_fetch_bytes: BTreeMap<usize, u64>,
     looked_at_us: u64,
+    /// `limits.commits_waiting_bytes_max` of the nodes, if a story has set one that its few clients can reach.
+    pub(super) held_bytes_max: Option<u64>,
 }
 
 impl QueueChecker {
@@ -72,6 +76,7 @@ impl World {
             return;
         }
         self.queues.looked_at_us = self.now;
+        self.check_held_commits();
         let mut between_nodes = BTreeMap::<_, u64>::new();
         let mut with_proxies = BTreeMap::<_, u64>::new();
         for event in self.queue.values() {
@@ -98,6 +103,28 @@ impl World {
                 bytes <= CONNECTION_BYTES,
                 "violated QueuesAreBounded: {bytes} bytes are on their way on a proxy's {link:?}"
             );
+        }
+    }
+
+    /// The master says whose commits it keeps, and the clients know their lengths.
+    fn check_held_commits(&mut self) {
+        let Some(bytes_max) = self.queues.held_bytes_max else { return };
+        let processes = self.hosts.iter().filter_map(|host| host.process.as_ref());
+        let waits = processes.flat_map(|process| process.core.waits());
+        let (dropped, kept): (Vec<_>, Vec<_>) =
+            waits.partition(|wait| wait.cause == WaitCause::Memory);
+        let clients = kept
+            .iter()
+            .filter_map(|wait| client_named(&wait.client))
+            .map(|client| &self.clients[client]);
+        let committing = clients.filter(|client| client.awaits_commit().is_some());
+        let bytes: u64 = committing.map(|client| client.sending_bytes).sum();
+        assert!(
+            bytes <= bytes_max,
+            "violated QueuesAreBounded: the master keeps {bytes} bytes of commits; {bytes_max} are allowed"
+        );
+        if !dropped.is_empty() {
+            self.count("commit left with its sender");
         }
     }
 

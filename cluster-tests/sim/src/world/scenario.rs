@@ -75,6 +75,7 @@ pub(super) struct Hooks {
     pub(super) import: Option<Vec<u8>>,
     /// The size of a disk that all nodes share.
     shared_disk_bytes: Option<u64>,
+    held_bytes_max: Option<u64>,
 }
 
 impl Hooks {

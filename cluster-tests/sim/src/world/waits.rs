@@ -36,7 +36,7 @@ pub(super) fn naming_input(conn: u64, client: usize) -> Input {
     Input::Admin { request: u64::MAX, message: AdminRequest { verb, ..AdminRequest::default() } }
 }
 
-fn client_named(name: &str) -> Option<usize> {
+pub(super) fn client_named(name: &str) -> Option<usize> {
     name.split(' ').next()?.parse().ok()
 }
 

@@ -149,6 +149,13 @@ pub fn story_for(mutant: Mutant) -> Option<Story> {
         M::ResentForNobody => memory::a_commit_kills_no_further_master_when_its_client_has_left,
         M::OnlyOwnMemoryCounts => memory::a_commit_must_fit_the_smallest_voter,
         M::DiskQueueUnbounded => queues::commits_wait_for_the_masters_slow_disk,
+        M::DiskBatchUnbounded => queues::a_long_commit_on_a_slow_disk_causes_no_election,
+        M::HeldCommitsUnbounded => queues::the_master_keeps_only_some_of_the_commits_that_wait,
+        M::SlowMasterStays | M::HandoverBackAndForth => queues::a_slow_master_hands_over_once,
+        M::HandoverToEqualDisk => queues::a_master_stays_if_all_disks_are_slow,
+        M::HandoverUnderLocal | M::HandoverDuringPack | M::HandoverDuringPause => {
+            queues::a_slow_master_stays_while_an_election_would_do_harm
+        }
         M::WindowIgnoresMemory => queues::a_slow_slave_gets_only_what_fits_its_memory,
         M::RoomNotAwaited => memory::long_commits_take_turns_and_a_short_one_passes_them,
         M::RoomKeptForLostSender => memory::a_sender_that_has_died_keeps_no_room,

@@ -15,6 +15,12 @@ impl Setup {
             Some(ThroughputLimits { large_permille: 0, ..ThroughputLimits::FAST });
         self.for_slow_links()
     }
+
+    /// Sets `limits.commits_waiting_bytes_max` of the nodes, but not of the proxy.
+    pub fn with_waiting_commits_of(&mut self, bytes: u64) -> &mut Setup {
+        self.hooks.held_bytes_max = Some(bytes / SCALE);
+        self
+    }
 }
 
 impl Scenario {
@@ -36,9 +42,19 @@ impl Scenario {
         (0..COUNTERS).for_each(start);
     }
 
+    pub fn heal_disks(&mut self) {
+        self.world.end_slowdowns();
+    }
+
+    /// The number of commits of the importing client that has the fewest.
+    pub fn fewest_imported_commits(&self) -> u64 {
+        let importers = self.world.clients.iter().filter(|client| client.padding_bytes > 0);
+        importers.map(|client| client.commits_here).min().unwrap_or(0)
+    }
+
     /// The clients leave, and the disks are fast again.
     pub fn end_import(&mut self) {
-        self.world.end_slowdowns();
+        self.heal_disks();
         self.dismiss_clients();
     }
 }

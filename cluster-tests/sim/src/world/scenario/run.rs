@@ -43,7 +43,7 @@ pub fn check(story: Story, seeds: u64, may_miss: usize) {
 pub struct Setup {
     seed: u64,
     pub(super) options: Options,
-    hooks: Hooks,
+    pub(super) hooks: Hooks,
     /// Kept here, so that its trace outlives a panic of the story.
     cluster: Option<Scenario>,
 }
@@ -213,6 +213,7 @@ impl Setup {
         let trace = Trace::new(std::env::var("SIM_ECHO").is_ok());
         let mut world = World::new(self.seed, &options, trace);
         world.keep_generations = 1;
+        world.queues.held_bytes_max = self.hooks.held_bytes_max;
         if !options.has_real_sizes {
             // The base then has a few blocks, so that there is a crash point before each of them.
             world.block_bytes = 1024;
