@@ -15,6 +15,7 @@ pub mod rot;
 pub mod salvage;
 pub mod saved_index;
 pub mod slow_lines;
+pub mod slow_master;
 pub mod stalls;
 pub mod truncated_alone;
 pub mod vanished_files;
