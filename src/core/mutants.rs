@@ -410,7 +410,7 @@ mutants! {
     // Queues.
     DiskQueueUnbounded: "the master takes no commit while too much waits for its own disk", "packmaster 0.8.0";
     WindowIgnoresMemory: "a slave is sent no more at a time than its memory limit allows", "packmaster 0.8.0";
-    DiskBatchUnbounded: "a slow disk reports its progress about once a second, also in a long commit", "packmaster 0.8.0";
+    DiskBatchUnbounded: "a slow disk reports its progress each second, also in a long commit", "packmaster 0.8.0";
     HeldCommitsUnbounded: "the master keeps only so many bytes of commits that wait", "packmaster 0.8.0";
     SlowMasterStays: "a master whose disk keeps delaying commits hands over", "packmaster 0.8.0";
     HandoverToEqualDisk: "a slow master hands over only if a majority has clearly faster disks", "design";

@@ -56,7 +56,7 @@ scenario!(
 
 scenario!(
     /// The window has grown while the disk was fast.
-    #[seeds(2, may_miss = 0)]
+    #[seeds(2, may_miss = 0, thorough)]
     fn a_slow_slave_gets_only_what_fits_its_memory(setup: &mut Setup) {
         let setup = setup.with_speeds().with_memory_for_commits_of(&[40_000]);
         let cluster = setup.never_master(0).start_voters(3);
@@ -73,7 +73,7 @@ scenario!(
 
 scenario!(
     /// The disk needs 25 s for the commit, and others wait for that. Durability `local` rules out a handover.
-    #[seeds(2, may_miss = 0)]
+    #[seeds(2, may_miss = 0, thorough)]
     fn a_long_commit_on_a_slow_disk_causes_no_election(setup: &mut Setup) {
         let cluster = start(setup);
         cluster.set_durability_local();
@@ -108,7 +108,7 @@ scenario!(
 
 scenario!(
     /// Then the disks change places, as with volumes that earn their bursts back. The third node cannot be master.
-    #[seeds(2, may_miss = 0)]
+    #[seeds(2, may_miss = 0, thorough)]
     fn a_slow_master_hands_over_once(setup: &mut Setup) {
         let cluster = start(setup.never_master(2));
         cluster.limit_disk(cluster.master(), 4);
@@ -123,7 +123,7 @@ scenario!(
 
 scenario!(
     /// The other disks are only a third faster.
-    #[seeds(2, may_miss = 0)]
+    #[seeds(2, may_miss = 0, thorough)]
     fn a_master_stays_if_all_disks_are_slow(setup: &mut Setup) {
         let cluster = start(setup);
         (0..3).for_each(|node| cluster.limit_disk(node, 8));
@@ -136,7 +136,7 @@ scenario!(
 
 scenario!(
     /// Each obstacle begins before the last one ends.
-    #[seeds(2, may_miss = 0)]
+    #[seeds(2, may_miss = 0, thorough)]
     fn a_slow_master_stays_while_an_election_would_do_harm(setup: &mut Setup) {
         let cluster = start(setup);
         let master = cluster.master();
@@ -149,8 +149,11 @@ scenario!(
         require_reported_master_stays(cluster, "during a pack");
         cluster.toggle_pause(master);
         cluster.pass(seconds(1));
+        let elections = cluster.elections();
         cluster.cancel_pack();
-        require_no_election(cluster, seconds(2), "during a pause");
+        cluster.pass(seconds(2));
+        let has_stayed = cluster.elections() == elections;
+        cluster.require(has_stayed, "violated SlowMasterHandsOver: an election during a pause");
         cluster.set_durability_local();
         cluster.toggle_pause(master);
         require_no_election(cluster, seconds(2), "under durability local");

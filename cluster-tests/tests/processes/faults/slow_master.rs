@@ -1,9 +1,9 @@
 //! A master whose disk is slower than its clients.
 
 use cluster_tests::client::{Busy, Client, Committed, record};
-use cluster_tests::clock;
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::load::Load;
+use cluster_tests::{clock, permit};
 
 const COMMIT_BYTES: usize = 200_000;
 const DISK_KIB_PER_S: u64 = 1024;
@@ -12,6 +12,7 @@ const QUEUED_BYTES_MAX: u64 = (16 << 20) + 2 * COMMIT_BYTES as u64;
 
 /// Four clients of the second node, which pause for nothing. Each of their commits must be stored.
 fn start_import(cluster: &Cluster) -> Busy {
+    permit::take();
     Busy::start([(); 4].map(|()| {
         let mut client = Client::connect(cluster.nodes[1].durus).expect("connect");
         let oid = client.new_oids(2).expect("get oids")[1];
