@@ -27,7 +27,7 @@ pub(crate) mod progress;
 mod promote;
 mod recovered;
 pub(crate) mod silence;
-mod slow_master;
+pub(crate) mod slow_master;
 pub(crate) mod speed;
 mod stalls;
 mod timing;

@@ -101,6 +101,7 @@ pub const PROBLEM_KINDS: &[ProblemKind] = &[
     problem_kind("pack_failed", Info, load::find_failed_pack),
     problem_kind("packs_paused", Info, pauses::find_paused_packs),
     problem_kind("measuring_paused", Info, pauses::find_paused_marks),
+    problem_kind("slow_master_replaced", Info, load::find_replaced_slow_master),
     problem_kind("commits_slow", Info, load::find_slow_commits),
     problem_kind("turn_awaited", Info, load::find_awaited_turns),
     problem_kind("many_conflicts", Info, load::find_many_conflicts),

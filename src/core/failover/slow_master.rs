@@ -132,12 +132,15 @@ pub(super) fn is_relieved(view: &ControllerView<'_>, node: NodeId) -> bool {
         if entry.kind() == DecisionKind::Opened {
             master = entry.node;
         }
-        master == Some(node)
-            && entry.kind() == DecisionKind::Fence
-            && Requester::of(&entry.asked_by) == REQUESTER
-            && view.now.wall_us.abs_diff(entry.wall_us) < RELIEVED_US
+        let age_us = view.now.wall_us.abs_diff(entry.wall_us);
+        master == Some(node) && is_recent_handover(entry.kind(), &entry.asked_by, age_us)
     });
     has_handed_over && !mutant!(HandoverBackAndForth)
+}
+
+/// Whether an entry of the history is the beginning of such a handover in the last hour.
+pub(crate) fn is_recent_handover(kind: DecisionKind, asked_by: &str, age_us: u64) -> bool {
+    kind == DecisionKind::Fence && Requester::of(asked_by) == REQUESTER && age_us < RELIEVED_US
 }
 
 #[cfg(test)]

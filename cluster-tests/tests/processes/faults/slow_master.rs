@@ -44,6 +44,8 @@ fn wait_for_handover(cluster: &Cluster) {
     });
     let history = cluster.ctl_on(1, &["history"]).done().stdout;
     assert!(history.contains("commits keep waiting for the disk of n1"), "{history}");
+    let problems = cluster.ctl_on(1, &["status"]).json()["problems"].to_string();
+    assert!(problems.contains("slow_master_replaced"), "{problems}");
 }
 
 #[test]

@@ -8,8 +8,10 @@ use crate::admin::model::NodeStatus;
 use crate::admin::render::glance::recent_latency_ms;
 use crate::admin::render::{format_ms_whole, milliseconds};
 use crate::admin::status::catch_up::awaited_voter;
+use crate::control::DecisionKind;
 use crate::durus::COMMITS_IN_MEMORY;
 use crate::durus::memory::describe_oversized;
+use crate::failover::slow_master::is_recent_handover;
 use crate::next_step::{ctl, printable};
 use crate::policy::catch_up::{CatchUp, SlowPart};
 use crate::policy::gain::Shortfall;
@@ -123,6 +125,23 @@ pub(super) fn find_slow_master(facts: &Facts<'_>) -> Vec<Finding> {
         lag::remedy(&name, SlowPart::Disk)
     );
     vec![Finding::new(text, ctl("top", why)).about(&name).suggest()]
+}
+
+/// The cluster has helped itself, so this is no warning.
+pub(super) fn find_replaced_slow_master(facts: &Facts<'_>) -> Vec<Finding> {
+    let view = facts.view;
+    let handover = view.state.history.iter().rfind(|decision| {
+        let age_us = view.now_wall_us.abs_diff(decision.wall_us);
+        is_recent_handover(DecisionKind::of(&decision.what), &decision.asked_by, age_us)
+    });
+    Vec::from_iter(handover.map(|decision| {
+        let text = format!(
+            "In the last hour, a master has handed over. The reason was: {}.",
+            printable(&decision.why)
+        );
+        Finding::new(text, ctl("history", "shows when, and which node took over"))
+            .omit_from_summary()
+    }))
 }
 
 /// The status knows only the last second, and one large commit is slow too. So this is no warning.
