@@ -180,6 +180,11 @@ impl DiskState {
         &self.durable_names
     }
 
+    /// Whether a file has this name now, durably or not.
+    pub fn has_name(&self, name: &str) -> bool {
+        self.names.contains_key(name)
+    }
+
     pub fn inode(&self, number: u64) -> Option<&Inode> {
         self.inodes.get(&number)
     }

@@ -56,7 +56,9 @@ impl World {
             _ => 0,
         };
         let bytes: u64 = process.tasks.iter().map(bytes_for_file).sum();
-        let bytes_max = if generation_of(file.name()).is_some() {
+        // The handle of a fetched file keeps its first name after the file has become a generation.
+        let is_renamed = !self.hosts[node].medium.lock().has_name(file.name());
+        let bytes_max = if is_renamed || generation_of(file.name()).is_some() {
             let fetched_bytes = self.queues.longest_fetch_bytes.get(&node).copied().unwrap_or(0);
             self.window_bytes(node) + fetched_bytes + self.longest_transaction_bytes()
         } else {
