@@ -34,12 +34,13 @@ fn is_ready(cluster: &Cluster, node: usize) -> bool {
     cluster.ctl_on(node, &["probe", "ready"]).code == Some(0)
 }
 
-/// The status of the node `asked`, once it knows how long the slow node needs.
+/// The status of the node `asked`, once it knows how long the slow node needs, and that its disk is the reason.
 fn status_with_time(cluster: &Cluster, asked: usize, slow: usize) -> Value {
     cluster.wait_for("the time that the slave needs", |cluster| {
         let status: Value =
             serde_json::from_str(&cluster.ctl_on(asked, &["status"]).stdout).ok()?;
-        (status["catch_up"][slow]["seconds"].as_f64()? > 0.0).then_some(status)
+        let row = &status["catch_up"][slow];
+        (row["seconds"].as_f64()? > 0.0 && row["slow_part"] == "disk").then_some(status)
     })
 }
 
@@ -56,7 +57,6 @@ fn a_restarted_slave_is_ready_only_when_it_has_caught_up() {
     });
     let [master, other] = others(&cluster, slow);
     let status = status_with_time(&cluster, master, slow);
-    assert_eq!(status["catch_up"][slow]["slow_part"], "disk");
     assert_eq!(status["claims"]["survives_failure"], "disproved");
     assert_eq!([master, other, slow].map(|node| is_ready(&cluster, node)), [true, true, false]);
     let removal = cluster.ctl(&["member", "remove", &cluster.nodes[other].name, "--dry-run"]);

@@ -58,7 +58,7 @@ pub struct CatchUpMeter {
     missing: VecDeque<(u64, Option<Now>)>,
     /// While it lacks any: the moments at which it has advanced, oldest first.
     steps: VecDeque<Step>,
-    /// Positive if data has mostly waited for the disk of late.
+    /// Positive if data has mostly waited for the disk of late, while the node has lacked any.
     disk_votes: i8,
     pace: Pace,
     report: Option<CatchUpReport>,
@@ -111,7 +111,8 @@ impl CatchUpMeter {
 
         let waits_for_disk = beat.written_seq > durable.seq;
         let vote = if waits_for_disk { 1 } else { -1 };
-        self.disk_votes = (self.disk_votes + vote).clamp(-SLOW_PART_VOTES, SLOW_PART_VOTES);
+        let earlier_votes = if self.missing.is_empty() { 0 } else { self.disk_votes };
+        self.disk_votes = (earlier_votes + vote).clamp(-SLOW_PART_VOTES, SLOW_PART_VOTES);
         // The pieces of a long transaction are progress only while the link sets the rate.
         let arrived_bytes = if waits_for_disk { 0 } else { beat.incoming_bytes };
         let done_bytes = durable.offset + arrived_bytes;
