@@ -1,5 +1,4 @@
-//! What a memory limit means for commits: one that is too long is refused, long ones take turns, and less may
-//! wait for the disk.
+//! What a memory limit means for commits: one that is too long is refused, and long ones take turns.
 
 use std::collections::VecDeque;
 
@@ -8,14 +7,11 @@ use serde::{Deserialize, Serialize};
 
 use super::CloseReason;
 use crate::next_step::printable;
-use crate::replication::transfer::TransferSettings;
 use crate::types::bytes_text;
 
 /// At worst a master has a commit of its own client, one of another node, the transaction that it builds, and that
 /// transaction for the new file of a pack.
 pub const COMMITS_IN_MEMORY: u64 = 4;
-/// What waits for the disk may take this fraction of the greatest commit.
-const DISK_QUEUES_PER_COMMIT: u64 = 4;
 /// No commit up to this length waits for room.
 const SHORT_COMMIT_BYTES_MAX: u64 = 64 << 10;
 
@@ -67,13 +63,6 @@ pub(super) fn reason_to_close(commit: &OversizedCommit) -> CloseReason {
 /// Whether a commit of this length must wait for room.
 pub fn needs_room(limit: &MemoryLimit, bytes: u64) -> bool {
     bytes > SHORT_COMMIT_BYTES_MAX.min(limit.commit_bytes / 64)
-}
-
-/// How many bytes may wait for the disk of a node with this limit, before the master appends or sends it no more.
-/// The transaction that crosses this line may have any length.
-pub fn disk_queue_bytes_max(limit: Option<&MemoryLimit>, pacing: &TransferSettings) -> u64 {
-    let fitting = limit.map_or(u64::MAX, |limit| limit.commit_bytes / DISK_QUEUES_PER_COMMIT);
-    fitting.clamp(pacing.window_min, pacing.window_max)
 }
 
 /// Decides which commits may be in memory at the same time.

@@ -7,9 +7,12 @@ use super::{Context, peers};
 use crate::delays::{
     MEMORY_LIMITS_READ_MS, OVERSIZED_LOGGED_MS, OVERSIZED_REPORTED_MS, RetryTimer,
 };
-use crate::durus::memory::{describe_oversized, disk_queue_bytes_max, find_oversized};
+use crate::durus::memory::{describe_oversized, find_oversized};
+use crate::replication::transfer::TransferSettings;
 use crate::types::{NodeId, Now};
 
+/// What waits for the disk may take this fraction of the greatest commit.
+const DISK_QUEUES_PER_COMMIT: u64 = 4;
 /// A proxy chooses its own name, and heartbeats must stay short.
 const HOLDER_CHARS_MAX: usize = 80;
 
@@ -44,6 +47,13 @@ pub fn update_lowest_limit(cx: &mut Context) {
         others.filter_map(|id| peers::last_known_process(id, cx)).chain([&cx.setup.process]);
     let limits = processes.filter_map(|process| process.memory.as_deref());
     cx.memory.lowest_limit = limits.min_by_key(|limit| limit.commit_bytes).cloned();
+}
+
+/// How many bytes may wait for the disk of a node with this limit, before the master appends or sends it no more.
+/// The transaction that crosses this line may have any length.
+fn disk_queue_bytes_max(limit: Option<&MemoryLimit>, pacing: &TransferSettings) -> u64 {
+    let fitting = limit.map_or(u64::MAX, |limit| limit.commit_bytes / DISK_QUEUES_PER_COMMIT);
+    fitting.clamp(pacing.window_min, pacing.window_max)
 }
 
 /// Whether so much waits for this node's disk that it must not append a commit.
