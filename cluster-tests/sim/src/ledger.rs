@@ -51,6 +51,7 @@
 
 mod file;
 mod fresh;
+mod gaps;
 mod given_up;
 mod in_step;
 mod members;

@@ -2,11 +2,14 @@
 //! parts become slow and processes end (`hardships`). `switches` draws all that for a seed. All speeds and sizes have
 //! the proportions that they have in production.
 //!
-//! `bounds` has the properties WorkEnds and WorkHarmsNobody, and what a hardship excuses.
+//! `bounds` has the properties WorkEnds and WorkHarmsNobody, and what a hardship excuses. `catch_up` compares what the
+//! status says about lag with the truth in `lag`.
 
 mod bounds;
+mod catch_up;
 mod copies;
 mod hardships;
+mod lag;
 mod load;
 mod work;
 
@@ -29,6 +32,8 @@ pub(super) struct BusyWorld {
     hardships: hardships::Hardships,
     excuses: bounds::Excuses,
     copies: copies::BusyCopies,
+    lags: lag::Lags,
+    catch_up: catch_up::CatchUpChecker,
     pub(super) are_processors_busy: bool,
     /// The setting `pack.rate`.
     job_rate: Option<u64>,
@@ -46,6 +51,9 @@ impl World {
             physics.map(|physics| physics.disk)
         ));
         self.start_load(work);
+        if self.options.switches.is_some() {
+            self.add_readers_at_nodes();
+        }
         let before = self.count_upheavals();
         self.schedule_hardships();
         self.look_at_busy_world();
@@ -70,6 +78,30 @@ impl World {
         self.move_writers_from_dead_node();
         self.note_excuses();
         self.look_at_copies();
+        self.note_lags();
+        let members = (0..self.hosts.len())
+            .filter(|node| *node < self.options.nodes || self.ledger.is_voter(*node));
+        let reports =
+            Vec::from_iter(members.filter_map(|node| Some((node, self.read_status(node)?))));
+        reports.iter().for_each(|(node, report)| self.check_nobody_is_accused(*node, report));
+        self.check_catch_up(&reports);
+    }
+
+    /// Lets the time pass.
+    fn watch_for(&mut self, us: u64) {
+        self.until(self.now + us, |_| false);
+    }
+
+    /// The nodes and spares that keep data.
+    fn data_hosts(&self) -> Vec<usize> {
+        (0..self.hosts.len()).filter(|node| !self.ledger.is_witness(*node)).collect()
+    }
+
+    /// Whether these nodes are a majority of each set of voters that may be in force.
+    fn is_majority(&self, is_counted: impl Fn(usize) -> bool) -> bool {
+        self.ledger.possible_voters().all(|voters| {
+            2 * voters.iter().filter(|node| is_counted(**node)).count() > voters.len()
+        })
     }
 
     /// The speeds of all parts that are not slow.

@@ -57,6 +57,12 @@ pub(super) fn clients(options: &Options, rng: &mut Rng) -> Vec<Client> {
     clients
 }
 
+#[derive(Default)]
+pub(super) struct RunningWrite {
+    pub bytes: u64,
+    pub left_us: u64,
+}
+
 /// What the core does in one round of steps, and how long that takes.
 pub(super) struct CoreRoundTimer {
     timed: bool,
@@ -275,6 +281,24 @@ impl World {
     pub(super) fn unwritten_bytes(&self, node: usize) -> u64 {
         let tasks = self.hosts[node].process.iter().flat_map(|process| &process.tasks);
         tasks.map(|(_, task)| physics::disk_bytes(task)).sum()
+    }
+
+    /// The batch of tasks that the node's disk is writing.
+    pub(super) fn running_write(&self, node: usize) -> RunningWrite {
+        let host = &self.hosts[node];
+        let is_end = |event: &Event| matches!(event, Event::DiskRun { node: of, life } if (*of, *life) == (node, host.life));
+        let end_us =
+            self.queue.iter().find(|(_, event)| is_end(event)).map(|((at_us, _), _)| *at_us);
+        let Some((process, end_us)) = host.process.as_ref().zip(end_us) else {
+            return RunningWrite::default();
+        };
+        let bytes = process
+            .tasks
+            .iter()
+            .take(process.batch)
+            .map(|(_, task)| physics::disk_bytes(task))
+            .sum();
+        RunningWrite { bytes, left_us: end_us - self.now }
     }
 
     /// Lets the write and the jobs that are under way continue at the disk's present rate.

@@ -88,12 +88,14 @@ impl World {
                 && !disk.is_current_rotten()
                 && disk.free_bytes() >= AMPLE_FREE_BYTES
         };
-        let is_fast = host.slow == 1 && host.sync_us == 0 && !self.is_hindered(node);
+        let is_fast = host.slow == 1 && host.sync_us == 0;
+        let may_lag = self.may_lag(node);
         let has_data = self.ledger.master().is_some_and(|master| {
+            let has_nearly_all = self.ledger.last_seq(node) + IN_FLIGHT_TRANSACTIONS_MAX
+                >= self.ledger.last_seq(master);
             let generation = |node| self.ledger.current(node).map(|(generation, _)| generation);
             generation(node) == generation(master)
-                && self.ledger.last_seq(node) + IN_FLIGHT_TRANSACTIONS_MAX
-                    >= self.ledger.last_seq(master)
+                && (has_nearly_all || may_lag.is_some())
                 && self.ledger.has_acknowledged_to_master(node)
         });
         self.may_vote(node)
@@ -104,6 +106,7 @@ impl World {
             && is_disk_fine
             && !self.is_still_spoiled(node)
             && is_fast
+            && may_lag != Some(true)
             && (has_data || self.ledger.is_witness(node))
     }
 

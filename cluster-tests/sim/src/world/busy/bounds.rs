@@ -7,7 +7,8 @@
 //!   and a small commit waits only for what the product puts ahead of it (`small_commit_us`, `election_us`). A slave
 //!   that the commit does not need excuses nothing. Otherwise the bound follows from the slowest parts.
 
-use super::hardships::Hindrance;
+use packmaster_core::admin::model::StatusReport;
+
 use super::{LOOK_EVERY_US, SECOND_US, STARVED_SHARE};
 use crate::physics::{self, SCALE, ThroughputLimits, us};
 use crate::world::World;
@@ -61,9 +62,8 @@ impl World {
             return;
         }
         let (bound, has_upheaval) = (self.present_commit_bound(), self.is_upheaval_excused());
-        let is_down = |host| matches!(self.hindrance_of(host), Some(Hindrance::Down { .. }));
         let is_work_stopped = self.now < self.busy.hardships.end_us
-            && ((0..self.options.nodes).any(is_down)
+            && ((0..self.options.nodes).any(|host| self.is_down(host))
                 || self.catch_up_rate(self.slowest_speeds()) < self.load().bytes_per_s / 2);
         let excuses = &mut self.busy.excuses;
         excuses.has_upheaval |= has_upheaval;
@@ -128,23 +128,13 @@ impl World {
 
     // ---- what the status says ----
 
-    /// Lets the time pass, and reads the status of every node meanwhile.
-    pub(super) fn watch_for(&mut self, us: u64) {
-        let end = self.now + us;
-        while self.now < end {
-            self.until(end.min(self.now + LOOK_EVERY_US), |_| false);
-            (0..self.options.nodes).for_each(|node| self.check_nobody_is_accused(node));
-        }
-    }
-
-    fn check_nobody_is_accused(&self, asked: usize) {
-        let is_down = |node| matches!(self.hindrance_of(node), Some(Hindrance::Down { .. }));
-        if is_down(asked) {
+    pub(super) fn check_nobody_is_accused(&self, asked: usize, report: &StatusReport) {
+        if self.is_down(asked) {
             return;
         }
-        let [down, behind] = self.subjects_of(["node_down", "falling_behind"], asked);
+        let [down, behind] = ["node_down", "falling_behind"].map(|code| subjects_of(code, report));
         assert!(
-            down.iter().all(|node| is_down(*node)),
+            down.iter().all(|node| self.is_down(*node)),
             "violated WorkHarmsNobody: n{} takes the nodes {down:?} for down (counted from 0)",
             asked + 1
         );
@@ -154,19 +144,6 @@ impl World {
              catch up",
             asked + 1
         );
-    }
-
-    /// For each of these problems, the nodes that have it in the status of the node `asked`.
-    pub(super) fn subjects_of<const N: usize>(
-        &self,
-        codes: [&str; N],
-        asked: usize,
-    ) -> [Vec<usize>; N] {
-        let problems = self.read_status(asked).map(|report| report.status.problems);
-        codes.map(|code| {
-            let found = problems.iter().flatten().filter(|problem| problem.code == code);
-            found.filter_map(|problem| problem.subject.as_deref()).map(host_of).collect()
-        })
     }
 
     // ---- elections ----
@@ -189,13 +166,12 @@ impl World {
     }
 
     fn is_upheaval_excused(&self) -> bool {
-        let is_down = |node| matches!(self.hindrance_of(node), Some(Hindrance::Down { .. }));
         let (master, course) = (self.last_master(), &self.options.course);
         let data_nodes = || 0..self.options.data_nodes();
         let has_hardships = !course.slowdowns.is_empty() || !course.outages.is_empty();
-        is_down(master)
+        self.is_down(master)
             // The voters change.
-            || (self.options.witness && data_nodes().any(is_down))
+            || (self.options.witness && data_nodes().any(|host| self.is_down(host)))
             // The master may hand over.
             || self.disk_rate(master) < 2 * self.load().bytes_per_s
             // Exception: a switch may cancel its own pack if a node is not ready in time.
@@ -209,13 +185,8 @@ impl World {
         let home = self.clients[self.load().small_writer].probing.expect("the writer has a home");
         let home_node =
             home.checked_sub(self.hosts.len()).map_or(home, |proxy| self.node_followed_by(proxy));
-        let has_majority = |is_fit: &dyn Fn(usize) -> bool| {
-            self.ledger.possible_voters().all(|voters| {
-                2 * voters.iter().filter(|node| is_fit(**node)).count() > voters.len()
-            })
-        };
         let is_free = |host| !self.is_hindered(host);
-        if [master, home, home_node].into_iter().all(is_free) && has_majority(&is_free) {
+        if [master, home, home_node].into_iter().all(is_free) && self.is_majority(is_free) {
             let speeds = self.usual_speeds();
             return CommitBound {
                 usual_us: self.small_commit_us(speeds),
@@ -223,8 +194,7 @@ impl World {
             };
         }
         // Some majority has all that is committed, so no commit waits for a gap unless a node has failed.
-        let is_down = |host| matches!(self.hindrance_of(host), Some(Hindrance::Down { .. }));
-        let may_wait_for_gap = (0..self.options.nodes).chain([home]).any(is_down)
+        let may_wait_for_gap = (0..self.options.nodes).chain([home]).any(|host| self.is_down(host))
             || (home_node != master && self.is_hindered(home_node));
         let speeds = self.slowest_speeds();
         // A job takes half of the disk.
@@ -238,7 +208,7 @@ impl World {
 
     /// A small commit may wait for a large one, and for two batches of a disk: the running one and its own. Each batch
     /// may have bytes for the next file.
-    fn small_commit_us(&self, speeds: ThroughputLimits) -> u64 {
+    pub(super) fn small_commit_us(&self, speeds: ThroughputLimits) -> u64 {
         let bytes = self.load().commit_bytes;
         let proxy_us = match self.options.proxies {
             0 => 0,
@@ -260,6 +230,7 @@ impl World {
             return;
         }
         self.note_excuses();
+        self.note_commit_after_failure(sent_at);
         self.busy.excuses.small_commits += 1;
         let CommitBound { usual_us, election_us } = self.busy.excuses.small_commit;
         let lasts_us = election_us.min(self.election_us(self.slowest_speeds()));
@@ -284,6 +255,12 @@ impl World {
             self.ledger.describe()
         );
     }
+}
+
+/// The nodes that have this problem.
+pub(super) fn subjects_of(code: &str, report: &StatusReport) -> Vec<usize> {
+    let found = report.status.problems.iter().filter(|problem| problem.code == code);
+    found.filter_map(|problem| problem.subject.as_deref()).map(host_of).collect()
 }
 
 /// The bytes that a job reads and writes in a second.

@@ -14,7 +14,6 @@ use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminReply, AdminRequest, ListFiles, Outcome};
 
 use super::SECOND_US;
-use super::hardships::Hindrance;
 use crate::world::World;
 
 /// The request number of the tools, above those of the copiers.
@@ -84,8 +83,7 @@ impl World {
 
     /// Whether the node has the master's generation, and has not been down.
     fn follows_master(&self, node: usize) -> bool {
-        self.has_reached(node, 0)
-            && !matches!(self.hindrance_of(node), Some(Hindrance::Down { .. }))
+        self.has_reached(node, 0) && !self.is_down(node)
     }
 
     fn is_far_behind(&self, node: usize) -> bool {
@@ -97,12 +95,8 @@ impl World {
     }
 
     fn are_master_and_majority_well(&self) -> bool {
-        let is_well = |node: &usize| !self.is_hindered(*node);
-        is_well(&self.last_master())
-            && self
-                .ledger
-                .possible_voters()
-                .all(|voters| 2 * voters.iter().filter(|node| is_well(node)).count() > voters.len())
+        let is_well = |node| !self.is_hindered(node);
+        is_well(self.last_master()) && self.is_majority(is_well)
     }
 
     // ---- the archiver ----

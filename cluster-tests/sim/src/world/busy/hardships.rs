@@ -29,7 +29,7 @@ struct SlowPart {
 
 /// Why a host may be behind. That lasts until the cause has ended and the host has caught up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Hindrance {
+enum Hindrance {
     Slow,
     /// It was last seen without a process at this time.
     Down {
@@ -95,12 +95,14 @@ impl World {
             return;
         }
         self.trace.line(format_args!("FAULT {ending:?} of host {} for {down_us} us", host + 1));
+        self.busy.catch_up.hardship_at_us = self.now;
         self.busy.hardships.hindered.insert(host, Hindrance::Down { at_us: self.now });
         self.note_excuses();
         if let Some(proxy) = host.checked_sub(self.hosts.len()) {
             self.count("proxy killed under load");
             return self.proxy_dies(proxy);
         }
+        self.ask_before_failure(host, ending);
         let is_master = host == self.last_master();
         self.count(if is_master { "master ends under load" } else { "node ends under load" });
         match ending {
@@ -121,6 +123,7 @@ impl World {
             _ if host < self.hosts.len() => "node's link slow under load",
             _ => "proxy's link slow under load",
         });
+        self.busy.catch_up.hardship_at_us = self.now;
         let hardships = &mut self.busy.hardships;
         hardships.slow_parts_made += 1;
         let number = hardships.slow_parts_made;
@@ -182,11 +185,16 @@ impl World {
 
     // ---- who is hindered ----
 
-    pub(super) fn hindrance_of(&self, host: usize) -> Option<Hindrance> {
+    fn hindrance_of(&self, host: usize) -> Option<Hindrance> {
         self.busy.hardships.hindered.get(&host).copied()
     }
 
-    pub(in crate::world) fn is_hindered(&self, host: usize) -> bool {
+    /// Whether the host is down, or has not caught up since.
+    pub(super) fn is_down(&self, host: usize) -> bool {
+        matches!(self.hindrance_of(host), Some(Hindrance::Down { .. }))
+    }
+
+    pub(super) fn is_hindered(&self, host: usize) -> bool {
         self.hindrance_of(host).is_some()
     }
 

@@ -4,6 +4,7 @@ use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AddMember, Pack, PackVerb, Promote};
 
 use super::SECOND_US;
+use super::bounds::subjects_of;
 use crate::BusyWork;
 use crate::switches::{Ending, Part};
 use crate::world::World;
@@ -81,8 +82,9 @@ impl World {
         let reported_by_us = self.now + REPORTED_WITHIN_US;
         let within_us = |world: &World| REPORTED_WITHIN_US + world.pack_us();
         self.await_work("the pack beside a slow slave", within_us, |world| {
-            let [behind] = world.subjects_of(["falling_behind"], master);
-            was_reported |= behind.contains(&slave);
+            let report = world.read_status(master);
+            was_reported |= report
+                .is_some_and(|report| subjects_of("falling_behind", &report).contains(&slave));
             // After the switch, the slave rebases, which is a problem of its own.
             let has_switched = world.generation_of(master) > generation;
             assert!(
