@@ -115,7 +115,7 @@ impl Slowdown {
             _ => pick(&[Part::Disk, Part::Disk, Part::Uplink, Part::Downlink], rng),
         };
         let bytes_per_s = pick(&SLOW_BYTES_PER_S, rng);
-        Slowdown { place, part, bytes_per_s, during_us: draw_period(15, &[2, 15, 40], rng) }
+        Slowdown { place, part, bytes_per_s, during_us: draw_period(15, &[2, 20, 40, 40], rng) }
     }
 }
 

@@ -4,7 +4,7 @@ use packmaster_core::mutants::Mutant;
 
 use crate::faults::weight;
 use crate::physics::{ThroughputLimits, mb};
-use crate::switches::{Part, Place, Slowdown, Switches};
+use crate::switches::{COMMIT_BYTES, Ending, Outage, Part, Place, Slowdown, Switches};
 use crate::{BusyWork, Crowding, MissedChanges, Options, SlowJob, StallScenario};
 
 /// Options under which the rule matters often: for example more packs, or more data to cut back.
@@ -60,6 +60,17 @@ pub fn options_for(mutant: Mutant) -> Options {
             ..Switches::lagging_slave(1, Part::Disk)
         }),
         M::ArchiverFlaps => Options::with_switches(Switches::lagging_slave_and_dead_one(1)),
+        M::LagKeepsClaim | M::LaggingStaysReady => with_lag(Place::Slave(0), Part::Disk, 3, None),
+        M::BriefLagUnready => with_lag(Place::Slave(0), Part::Downlink, 1, None),
+        M::LaggingMasterUnready => with_lag(Place::Master, Part::Disk, 2, None),
+        M::StartedIsCurrent => {
+            let restart = Outage::new(Place::Slave(0), Ending::Kill, 0..8);
+            with_lag(Place::Slave(0), Part::Disk, 8, Some(restart))
+        }
+        M::WaitForCatchUpUntold => {
+            let failure = Outage::new(Place::Slave(1), Ending::Kill, 8..20);
+            with_lag(Place::Slave(0), Part::Downlink, 3, Some(failure))
+        }
         M::PassUnsynced => Options {
             clients: 8,
             every_us: Some(200_000),
@@ -339,6 +350,16 @@ pub(super) fn operation_for(mutant: Mutant) -> Option<&'static str> {
         M::NoteOutlivesCut => Some("cut back below what was noted, then append"),
         _ => None,
     }
+}
+
+/// Steady commits on three nodes, while one part is slow for 20 s.
+fn with_lag(place: Place, part: Part, mb_per_s: u64, outage: Option<Outage>) -> Options {
+    Options::with_switches(Switches {
+        commit_bytes: Some(COMMIT_BYTES[1]),
+        slowdowns: Some(vec![Slowdown::new(place, part, mb(mb_per_s), 0..20)]),
+        outages: Some(Vec::from_iter(outage)),
+        ..Switches::plain()
+    })
 }
 
 fn with_speed(physics: ThroughputLimits) -> Options {

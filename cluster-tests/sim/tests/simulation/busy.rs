@@ -65,6 +65,9 @@ fn load_meets_slow_parts_and_faults(length: Length) {
         "master ends under load",
         "node ends under load",
         "proxy killed under load",
+        "slave unready for its lag",
+        "commits wait for a node that catches up",
+        "commit after a failure that was said to be survived",
     ];
     length.demand(&total, &wanted);
 }
