@@ -32,3 +32,26 @@ scenario!(
         cluster.end_import();
     }
 );
+
+scenario!(
+    /// By the state on its disk it is still the master, and so lacks nothing.
+    #[seeds(2, may_miss = 0)]
+    fn a_former_master_that_returns_far_behind_is_not_ready(setup: &mut Setup) {
+        let cluster = setup.with_speeds().start_voters(3);
+        cluster.commit(3);
+        cluster.dismiss_clients();
+        let former = cluster.master();
+        cluster.kill(former);
+        let master = cluster.wait_for_successor(former);
+        cluster.start_import(master, 900_000, 30);
+        cluster.pass(seconds(3));
+        cluster.limit_disk(former, 8);
+        cluster.bring_back(former);
+        for _ in 0..20 {
+            cluster.pass(millis(100));
+            let is_ready = cluster.says_ready(former);
+            cluster.require(!is_ready, "violated ClaimKeepsItsTime: it is ready, and far behind");
+        }
+        cluster.end_import();
+    }
+);

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use packmaster_core::admin::status::readiness::is_ready;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{
     ConfigSet, Pack, PackVerb, Promote, RemoveMember, SetMember, SetPause,
@@ -41,6 +42,10 @@ impl Scenario {
         let mut problems =
             self.world.read_status(asked).into_iter().flat_map(|report| report.status.problems);
         problems.any(|problem| problem.code == code && problem.subject == Some(name_of(subject)))
+    }
+
+    pub fn says_ready(&self, node: usize) -> bool {
+        self.world.read_status(node).is_some_and(|report| is_ready(&report.status).is_ok())
     }
 
     pub fn promote(&mut self, node: usize) {

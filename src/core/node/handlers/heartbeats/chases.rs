@@ -5,6 +5,7 @@
 use packmaster_proto::control::{Beat, Chase, Outrun};
 use serde::{Deserialize, Serialize};
 
+use crate::node::state::voter::{self, Act};
 use crate::node::state::{Context, local_file, members, peers};
 use crate::policy::catch_up::{CatchUpMeter, Goal};
 use crate::policy::gain::{GainMeter, Shortfall, Tolerance};
@@ -72,7 +73,9 @@ impl Chases {
     }
 
     fn measure_catch_up(&mut self, own: &Beat, cx: &Context) {
-        let goal = peers::catch_up_goal(cx).filter(|_| !members::is_witness(cx));
+        // Just after its start, a node may take a former master for the present one, even itself.
+        let may_follow = voter::may(Act::TakeAppend, cx) && !members::is_witness(cx);
+        let goal = peers::catch_up_goal(cx).filter(|_| may_follow);
         self.catch_up.observe(own, goal.map(|goal| goal.max(Goal::of(own))), cx.now);
     }
 
