@@ -55,6 +55,8 @@ enum Todo {
 
 /// Size of an unreferenced object in the data of a commit, without its share of a large commit.
 pub const HEAP_BYTES: usize = 60;
+/// Now and then a client makes its objects longer, by up to this many bytes.
+pub const FILLER_BYTES_MAX: usize = 3000;
 /// Size of an object without references and filler.
 const SHORTEST: usize = 4 + 8 + 4 + MAGIC.len() + size_of::<Tag>() + 8;
 
@@ -675,7 +677,7 @@ impl Client {
                 self.writes.extend(heap.map(|oid| (*oid, object())));
                 let filler = match self.writes.len() > before {
                     true => HEAP_BYTES - SHORTEST,
-                    false if rng.chance(150) => rng.index(3000),
+                    false if rng.chance(150) => rng.index(FILLER_BYTES_MAX),
                     false => rng.index(40),
                 };
                 let filler = filler + std::mem::take(&mut self.large) + self.padding_bytes;

@@ -27,6 +27,8 @@ const ELECTION_ROUNDS: u64 = 4;
 const REPORT_GRACE_US: u64 = 150_000;
 /// What may wait for the next file on the disk's thread (BackgroundIsBounded).
 const BACKGROUND_BYTES: u64 = (1 << 20) / SCALE;
+/// With a witness, a slave that acknowledges nothing for this long ceases to be a voter.
+const DROPPED_AFTER_US: u64 = SECOND_US;
 /// The bound of a commit that may wait for a failover or for a node to catch up.
 const UNBOUNDED_US: u64 = u64::MAX / 4;
 
@@ -168,10 +170,16 @@ impl World {
     fn is_upheaval_excused(&self) -> bool {
         let (master, course) = (self.last_master(), &self.options.course);
         let data_nodes = || 0..self.options.data_nodes();
+        let may_be_dropped = |node| {
+            let rate = self.disk_rate(node).min(self.link_rate((master, node)));
+            // A job takes half of the disk.
+            self.is_hindered(node)
+                && 2 * us(self.load().commit_bytes_max(), rate) >= DROPPED_AFTER_US
+        };
         let has_hardships = !course.slowdowns.is_empty() || !course.outages.is_empty();
         self.is_down(master)
             // The voters change.
-            || (self.options.witness && data_nodes().any(|host| self.is_down(host)))
+            || (self.options.witness && data_nodes().any(|node| self.is_down(node) || may_be_dropped(node)))
             // The master may hand over.
             || self.disk_rate(master) < 2 * self.load().bytes_per_s
             // Exception: a switch may cancel its own pack if a node is not ready in time.
@@ -209,7 +217,9 @@ impl World {
     /// A small commit may wait for a large one, and for two batches of a disk: the running one and its own. Each batch
     /// may have bytes for the next file.
     pub(super) fn small_commit_us(&self, speeds: ThroughputLimits) -> u64 {
-        let bytes = self.load().commit_bytes;
+        let load = self.load();
+        let bytes =
+            if speeds == self.usual_speeds() { load.commit_bytes } else { load.commit_bytes_max() };
         let proxy_us = match self.options.proxies {
             0 => 0,
             _ => PROXY_DELAYS_US + us(bytes, speeds.line) + physics::stored_us(bytes),

@@ -169,14 +169,13 @@ impl World {
             since_us + READY_GRACE_US_MIN <= self.now
                 || since_us <= self.busy.catch_up.unsettled_at_us + SETTLED_US
         });
-        let is_excused = if is_serving && matches!(why, ReadinessFailure::Behind(_)) {
-            false
-        } else {
-            self.ledger.is_witness(node)
-                || !self.has_settled()
-                || self.is_down(node)
-                || !self.is_majority(|node| !self.is_down(node))
-                || (has_lasted && !is_serving)
+        let works = |node| !self.is_down(node) && !self.may_seem_stuck(node);
+        let is_excused = match why {
+            ReadinessFailure::Witness => true,
+            ReadinessFailure::Behind(_) if is_serving => false,
+            _ if !self.has_settled() || self.is_down(node) || (has_lasted && !is_serving) => true,
+            ReadinessFailure::Behind(_) => false,
+            _ => !works(node) || !works(self.last_master()) || !self.is_majority(works),
         };
         let text = format!("LagIsNotOverstated: n{} is not ready", node + 1);
         (!is_excused).then_some(Finding { text, allowed_us: NEWS_US })
@@ -212,7 +211,7 @@ impl World {
     /// even then, the rest of the wait must keep the bound.
     fn check_reader(&mut self, node: usize, report: &StatusReport) {
         let (now, is_master) = (self.now, node == self.last_master());
-        let grace_us = self.lag_of(node).unnoticed_us() + READY_GRACE_US;
+        let grace_us = self.lag_of(node).unnoticed_us() + READY_GRACE_US + NEWS_US;
         let checker = &mut self.busy.catch_up;
         let Some(reader) = checker.readers.get_mut(&node) else { return };
         if is_ready(&report.status).is_ok() && !is_master {

@@ -6,24 +6,29 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::SECOND_US;
-use crate::physics::us;
+use crate::physics::{SCALE, us};
 use crate::world::World;
 
 /// The stated bound on a wait for a node to catch up.
 pub(super) const CATCH_UP_US: u64 = 5 * SECOND_US;
-/// For how long it may go unnoticed that a node is too far behind, and the same if one write of its disk takes long.
+/// For how long it may go unnoticed that a node is too far behind, and the same if its progress has paused.
 const UNNOTICED_US: u64 = 2 * SECOND_US;
-const UNNOTICED_IN_WRITE_US: u64 = 5 * SECOND_US;
+const UNNOTICED_IN_PAUSE_US: u64 = 5 * SECOND_US;
 const LONG_WRITE_US: u64 = SECOND_US;
 /// A node is near if it has all that was committed this long ago, or needs less than this for the rest. That is 2 s,
 /// less the drift of the clocks and the time between two looks.
 const NEAR_US: u64 = 1_700_000;
+
+/// `Timing::disk_bytes_per_s_min`: a slower write cannot be told from one that hangs.
+const STUCK_BYTES_PER_S: u64 = (8 << 20) / SCALE;
 
 #[derive(Default)]
 pub(super) struct Lags {
     /// What was committed at the looks of the last `NEAR_US`, and at one before them.
     committed: VecDeque<(u64, u64)>,
     of_nodes: BTreeMap<usize, Lag>,
+    /// For each slow disk that has not been idle since: when its first write was due at `STUCK_BYTES_PER_S`.
+    writes_due_us: BTreeMap<usize, u64>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -31,15 +36,16 @@ pub(super) struct Lag {
     pub(super) too_far_since_us: Option<u64>,
     /// Since when it may lag. That lasts until it has all that is committed.
     pub(super) may_lag_since_us: Option<u64>,
-    /// These two look back to when it last had all that was committed.
-    had_long_write: bool,
+    /// These two look back to when it last had all that was committed. A long write shows no progress, and neither
+    /// does a link that still carries the appends of an earlier epoch.
+    had_pause: bool,
     slowest_bytes_per_s: Option<u64>,
 }
 
 impl Lag {
     /// For how long it may go unnoticed that the node is too far behind.
     pub(super) fn unnoticed_us(self) -> u64 {
-        if self.had_long_write { UNNOTICED_IN_WRITE_US } else { UNNOTICED_US }
+        if self.had_pause { UNNOTICED_IN_PAUSE_US } else { UNNOTICED_US }
     }
 }
 
@@ -50,7 +56,16 @@ impl World {
 
     /// Whether the status may deny that the node is near. None unless the clients of the busy world write.
     pub(in crate::world) fn may_lag(&self, node: usize) -> Option<bool> {
-        self.busy.load.map(|_| self.is_down(node) || self.lag_of(node).may_lag_since_us.is_some())
+        self.busy.load.map(|_| {
+            self.is_down(node)
+                || self.may_seem_stuck(node)
+                || self.lag_of(node).may_lag_since_us.is_some()
+        })
+    }
+
+    /// Whether the node's disk is so late with its tasks that the node may take it for failed.
+    pub(super) fn may_seem_stuck(&self, node: usize) -> bool {
+        self.busy.lags.writes_due_us.get(&node).is_some_and(|due_us| due_us + NEAR_US <= self.now)
     }
 
     pub(super) fn note_lags(&mut self) {
@@ -67,6 +82,16 @@ impl World {
             let before = if has_all { Lag::default() } else { self.lag_of(node) };
             let lag = self.next_lag(node, before, old_seq);
             self.busy.lags.of_nodes.insert(node, lag);
+            self.note_writes_due(node);
+        }
+    }
+
+    fn note_writes_due(&mut self, node: usize) {
+        let due_us = self.now + us(self.running_write(node).bytes, STUCK_BYTES_PER_S);
+        if self.unwritten_bytes(node) == 0 || self.disk_rate(node) >= 2 * STUCK_BYTES_PER_S {
+            self.busy.lags.writes_due_us.remove(&node);
+        } else {
+            self.busy.lags.writes_due_us.entry(node).or_insert(due_us);
         }
     }
 
@@ -77,10 +102,12 @@ impl World {
         let may_lag = is_too_far
             || (!self.has_reached(node, old_seq) && self.most_catch_up_us(node, slowest) > NEAR_US);
         let write = self.running_write(node);
+        let has_election =
+            self.fences.last().is_some_and(|(at_us, _)| self.now < at_us + SECOND_US);
         Lag {
             too_far_since_us: is_too_far.then(|| before.too_far_since_us.unwrap_or(self.now)),
             may_lag_since_us: before.may_lag_since_us.or(may_lag.then_some(self.now)),
-            had_long_write: before.had_long_write || write.left_us > LONG_WRITE_US,
+            had_pause: before.had_pause || write.left_us > LONG_WRITE_US || has_election,
             slowest_bytes_per_s: Some(slowest),
         }
     }
@@ -94,7 +121,7 @@ impl World {
             _ => write.left_us + us(gap_bytes.saturating_sub(write.bytes), self.disk_rate(node)),
         };
         // Most pieces of one commit may have arrived.
-        let arrived_bytes = self.unwritten_bytes(node) + self.load().commit_bytes;
+        let arrived_bytes = self.unwritten_bytes(node) + self.load().commit_bytes_max();
         let link_rate = self.link_rate((self.last_master(), node));
         disk_us.max(us(gap_bytes.saturating_sub(arrived_bytes), link_rate))
     }
@@ -105,6 +132,7 @@ impl World {
         let is_same = self.generation_of(node) == self.generation_of(self.last_master());
         let gap_bytes =
             self.ledger.bytes_lacking(node, newest_seq.unwrap_or(0)).filter(|_| is_same);
-        gap_bytes.map_or(u64::MAX, |bytes| 2 * us(bytes + self.load().commit_bytes, bytes_per_s))
+        gap_bytes
+            .map_or(u64::MAX, |bytes| 2 * us(bytes + self.load().commit_bytes_max(), bytes_per_s))
     }
 }

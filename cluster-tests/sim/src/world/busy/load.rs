@@ -6,7 +6,7 @@ use packmaster_proto::admin::admin_request::Verb;
 
 use super::SECOND_US;
 use crate::BusyWork;
-use crate::client::{COUNTERS, Pace};
+use crate::client::{COUNTERS, FILLER_BYTES_MAX, Pace};
 use crate::physics::{LARGEST_BYTES, mb, us};
 use crate::switches::{COMMIT_BYTES, LOAD_BYTES_PER_S};
 use crate::world::World;
@@ -28,6 +28,13 @@ pub(super) struct Load {
     pub(super) commit_bytes: u64,
     /// By how much the file grows in a second while nothing is slow.
     pub(super) bytes_per_s: u64,
+}
+
+impl Load {
+    /// The longest commit of the bulk writer. Only on a slow part does the difference matter.
+    pub(super) fn commit_bytes_max(self) -> u64 {
+        self.commit_bytes + FILLER_BYTES_MAX as u64
+    }
 }
 
 impl World {
