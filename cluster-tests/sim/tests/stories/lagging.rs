@@ -55,3 +55,25 @@ scenario!(
         cluster.end_import();
     }
 );
+
+scenario!(
+    /// For a moment, it hears no node of its own epoch.
+    #[seeds(3, may_miss = 0)]
+    fn an_election_does_not_make_a_lagging_slave_ready(setup: &mut Setup) {
+        let cluster = setup.with_speeds().never_master(0).start_voters(3);
+        cluster.commit(3);
+        cluster.dismiss_clients();
+        cluster.limit_disk(0, 1);
+        cluster.start_import(cluster.master(), 900_000, 10);
+        cluster.pass(seconds(9));
+        for _ in 0..3 {
+            cluster.promote(cluster.nodes_except(&[0, cluster.master()])[0]);
+            for _ in 0..10 {
+                cluster.pass(millis(100));
+                let is_ready = cluster.says_ready(0);
+                cluster.require(!is_ready, "violated ClaimKeepsItsTime: an election hides a lag");
+            }
+        }
+        cluster.end_import();
+    }
+);

@@ -7,21 +7,22 @@ use crate::node::state::Context;
 use crate::policy::catch_up::{CatchUpMeter, Goal};
 use crate::types::NodeId;
 
-/// What all nodes have to reach, by the file that has most of what is committed. None unless a master is heard.
+/// What all nodes have to reach, by the file that has most of what is committed. None unless the master is
+/// heard in its epoch.
 pub fn catch_up_goal(cx: &Context) -> Option<Goal> {
     let master = cx.control.mastership()?.master;
+    // A node of another epoch may have a history that has ended.
+    let is_in_epoch = |beat: &&Beat| beat.promised == cx.control.epoch().0 && beat.takes_part;
     if master != cx.setup.id {
-        live_heartbeat(master, cx)?;
+        live_heartbeat(master, cx).filter(is_in_epoch)?;
     }
     let own = Goal {
         seq: cx.file.committed().0,
         generation: cx.file.durable_position().generation.0,
         file_bytes: cx.file.tip().offset,
     };
-    // A node of another epoch may have a history that has ended.
     let beats = cx.control.data_members().filter_map(|member| live_heartbeat(member.id, cx));
-    let epoch = cx.control.epoch().0;
-    beats.filter(|beat| beat.promised == epoch && beat.takes_part).map(Goal::of).chain([own]).max()
+    beats.filter(is_in_epoch).map(Goal::of).chain([own]).max()
 }
 
 /// Adds the measure to a heartbeat of a release before 0.9.0.
