@@ -119,8 +119,8 @@ impl CatchUpMeter {
         self.note_step(Step { at: now, done_bytes, goal_bytes: goal.file_bytes });
 
         let backlog = self.measure_backlog(goal, now);
-        self.standing = self.next_standing(backlog.as_ref(), now);
         let gap_bytes = goal.file_bytes.saturating_sub(durable.offset);
+        self.standing = self.next_standing(backlog.as_ref(), gap_bytes, now);
         self.report = Some(match (self.standing, backlog) {
             (Standing::BehindSince(since), Some(backlog)) => {
                 let is_lasting = now.since_ms(since) >= READY_GRACE_MS || mutant!(BriefLagUnready);
@@ -193,15 +193,26 @@ impl CatchUpMeter {
         Some(report)
     }
 
-    fn next_standing(&self, backlog: Option<&CatchUpReport>, now: Now) -> Standing {
-        let Some(&CatchUpReport { needs_ms, .. }) = backlog else { return Standing::Current };
+    fn next_standing(
+        &self,
+        backlog: Option<&CatchUpReport>,
+        unstored_bytes: u64,
+        now: Now,
+    ) -> Standing {
+        let Some(&CatchUpReport { needs_ms, own_bytes_per_s, .. }) = backlog else {
+            return Standing::Current;
+        };
+        // The pieces that have arrived still need the disk, which may be slower than the link.
+        let is_stored_soon = unstored_bytes <= scaled(own_bytes_per_s, CURRENT_AGAIN_MS_MAX, 1000);
         match self.standing {
             Standing::Current
                 if needs_ms > CURRENT_MS_MAX && self.delay_ms(now) >= BEHIND_FROM_MS =>
             {
                 Standing::BehindSince(now)
             }
-            _ if (1..=CURRENT_AGAIN_MS_MAX).contains(&needs_ms) => Standing::Current,
+            _ if (1..=CURRENT_AGAIN_MS_MAX).contains(&needs_ms) && is_stored_soon => {
+                Standing::Current
+            }
             standing => standing,
         }
     }

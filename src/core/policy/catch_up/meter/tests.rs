@@ -126,6 +126,18 @@ fn the_pieces_of_a_long_transaction_are_progress() {
 }
 
 #[test]
+fn pieces_that_a_slow_disk_has_yet_to_store_make_no_slave_current() {
+    let mut slave = Slave::current();
+    slave.master_bytes = 50 * MIB;
+    assert!(!slave.run(10_000, 0, 0).last().unwrap().is_current());
+    (slave.durable_bytes, slave.master_bytes, slave.has_slow_link) = (50 * MIB, 100 * MIB, true);
+    for _ in 0..10 {
+        slave.incoming_bytes += 5 * MIB;
+        assert!(!slave.step().is_current());
+    }
+}
+
+#[test]
 fn a_disk_that_stands_still_is_behind_whatever_its_gap() {
     let values = Slave::current().run(10_000, 100, 0);
     assert_eq!(first_ms(&values, |value| !value.is_current()), Some(4100));
