@@ -1,7 +1,9 @@
 //! What the status says about nodes that need time to catch up (`policy::catch_up`).
 
+use packmaster_proto::control::Beat;
 use serde::{Deserialize, Serialize};
 
+use super::lag::reported_tip;
 use crate::admin::view::ClusterView;
 use crate::policy::catch_up::{Backlog, CatchUp, SlowPart};
 use crate::replication::quorum::Durability;
@@ -56,16 +58,29 @@ pub(super) fn catch_up_status(view: &ClusterView) -> Vec<CatchUpStatus> {
 /// The value of the elected master, or of a node that follows it. Unlike `ClusterView::catch_up`, this also exists
 /// before the master serves, and while a write takes so long that the node counts as failing.
 fn of_follower(view: &ClusterView, id: NodeId) -> Option<CatchUp> {
+    let master = view.mastership().map(|elect| NodeId(elect.master));
+    if view.state.fencing.is_some() || master.is_some_and(|id| view.is_known_to_be_down(id)) {
+        return view.fresh_beat(id).filter(|beat| beat.takes_part).map(of_electing_voter);
+    }
     let in_epoch = |id| {
         view.fresh_beat(id).filter(|beat| beat.takes_part && beat.promised == view.state.epoch)
     };
-    let master = NodeId(view.mastership()?.master);
-    let beat = in_epoch(master).and(in_epoch(id))?;
-    let follows = id == master || (beat.in_step && view.stalled_from_master(id).is_none());
+    let beat = in_epoch(master?).and(in_epoch(id))?;
+    let follows = Some(id) == master || (beat.in_step && view.stalled_from_master(id).is_none());
     follows.then(|| CatchUp::measured(beat))
 }
 
-/// The voter that commits wait for because it catches up, also in an epoch that cannot open without it. If they need
+/// An election waits only for what a voter has received, and its disk has yet to store.
+fn of_electing_voter(beat: &Beat) -> CatchUp {
+    let value = CatchUp::measured(beat);
+    let is_storing = beat.written_seq > reported_tip(beat).seq;
+    match value.backlog() {
+        Some(backlog) if is_storing && backlog.gap_bytes > 0 => value,
+        _ => CatchUp::Current { needs_ms: 0 },
+    }
+}
+
+/// The voter that commits wait for because it catches up, also if an election cannot end without it. If they need
 /// several, the one that takes longest. None if enough voters are current, or too few follow at all.
 pub(in crate::admin) fn awaited_voter(view: &ClusterView) -> Option<(NodeId, Backlog)> {
     let needed = match view.serving_master().map(|_| view.durability()) {

@@ -28,7 +28,7 @@ const PACE_PERIOD_MS: u64 = 500;
 const PACE_BYTES_MIN: u64 = 1 << 20;
 
 /// What a node has to reach.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Goal {
     /// The newest transaction that clients may have been told of.
     pub seq: u64,
@@ -51,8 +51,9 @@ impl Goal {
 /// Measures one process of one node.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct CatchUpMeter {
-    /// The generation whose bytes are counted, and the time of the last observation that had a goal in it.
-    last_seen: Option<(u64, Now)>,
+    /// The newest goal in the node's own generation, and when it was seen. None: more than `UNSEEN_MS_MAX` ago.
+    last_goal: Option<Goal>,
+    goal_seen_at: Option<Now>,
     standing: Standing,
     /// Committed transactions that the node lacks, oldest first, and since when. None: from before it saw the master.
     missing: VecDeque<(u64, Option<Now>)>,
@@ -61,7 +62,10 @@ pub struct CatchUpMeter {
     /// Positive if data has mostly waited for the disk of late, while the node has lacked any.
     disk_votes: i8,
     pace: Pace,
-    report: Option<CatchUpReport>,
+    /// The results of the last observation: the backlog if the node was late, and the time for its gap at its pace.
+    observed_at: Now,
+    backlog: Option<CatchUpReport>,
+    pace_ms: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -83,8 +87,15 @@ struct Step {
 impl CatchUpMeter {
     /// The result of the last observation.
     pub fn report(&self) -> CatchUpReport {
-        let unproved = CatchUpReport { is_behind: true, is_lasting: true, ..Default::default() };
-        self.report.unwrap_or(unproved)
+        let report = CatchUpReport { is_behind: true, ..self.backlog.unwrap_or_default() };
+        match self.standing {
+            Standing::Current => CatchUpReport { needs_ms: self.pace_ms, ..Default::default() },
+            Standing::BehindSince(since) => {
+                let has_lasted = self.observed_at.since_ms(since) >= READY_GRACE_MS;
+                CatchUpReport { is_lasting: has_lasted || mutant!(BriefLagUnready), ..report }
+            }
+            Standing::Unproved => CatchUpReport { is_lasting: true, ..report },
+        }
     }
 
     /// `Beat::pace_bytes`, which a Raft leader of 0.8.0 reads.
@@ -92,20 +103,29 @@ impl CatchUpMeter {
         self.pace.bytes().filter(|bytes| *bytes > PACE_BYTES_MIN).unwrap_or(0)
     }
 
-    /// Takes the node's newest heartbeat. `goal` is None while no master is heard. An election or the switch to a new
-    /// generation does not interrupt the measurement.
-    pub fn observe(&mut self, beat: &Beat, goal: Option<Goal>, now: Now) {
-        if self.last_seen.is_some_and(|(_, at)| now.since_ms(at) > UNSEEN_MS_MAX) {
-            *self = CatchUpMeter::default();
+    /// Takes the node's newest heartbeat. `stored_bytes`: how much of its file is on its disk, with the parts of a long
+    /// transaction; 0 if only its position is known. `goal` is None while no master is heard.
+    ///
+    /// An election may wait for this node's disk. So the measurement then goes on with the last goal, but that cannot
+    /// show that the node is current.
+    pub fn observe(&mut self, beat: &Beat, stored_bytes: u64, goal: Option<Goal>, now: Now) {
+        if self.goal_seen_at.take_if(|at| now.since_ms(*at) > UNSEEN_MS_MAX).is_some() {
+            (self.standing, self.backlog) = (Standing::Unproved, None);
         }
         let Some(position) = &beat.position else { return };
         let Some(durable) = &position.tip else { return };
-        let Some(goal) = goal.filter(|goal| goal.generation == position.generation) else { return };
-        let seen_before = self.last_seen.replace((goal.generation, now));
-        if seen_before.is_some_and(|(generation, _)| generation != goal.generation) {
-            (self.steps, self.pace) = Default::default();
+        let is_comparable = |goal: &Goal| goal.generation == position.generation;
+        let seen = goal.filter(is_comparable);
+        let own = Goal { seq: beat.written_seq, ..Goal::of(beat) };
+        let remembered = self.last_goal.filter(is_comparable).map(|goal| goal.max(own));
+        let Some(goal) = seen.or(remembered) else { return };
+        let is_known = self.goal_seen_at.is_some() || mutant!(StartedIsCurrent);
+        if seen.is_some() {
+            if remembered.is_none() || !is_known {
+                (self.steps, self.pace) = Default::default();
+            }
+            (self.last_goal, self.goal_seen_at) = (seen, Some(now));
         }
-        let is_known = seen_before.is_some() || mutant!(StartedIsCurrent);
         self.note_missing(durable.seq, goal.seq, is_known.then_some(now), now);
         self.pace.observe(goal.file_bytes, durable.offset, now);
 
@@ -115,20 +135,16 @@ impl CatchUpMeter {
         self.disk_votes = (earlier_votes + vote).clamp(-SLOW_PART_VOTES, SLOW_PART_VOTES);
         // The pieces of a long transaction are progress only while the link sets the rate.
         let arrived_bytes = if waits_for_disk { 0 } else { beat.incoming_bytes };
-        let done_bytes = durable.offset + arrived_bytes;
+        let done_bytes = stored_bytes.max(durable.offset) + arrived_bytes;
         self.note_step(Step { at: now, done_bytes, goal_bytes: goal.file_bytes });
 
-        let backlog = self.measure_backlog(goal, now);
         let gap_bytes = goal.file_bytes.saturating_sub(durable.offset);
-        self.standing = self.next_standing(backlog.as_ref(), gap_bytes, now);
-        self.report = Some(match (self.standing, backlog) {
-            (Standing::BehindSince(since), Some(backlog)) => {
-                let is_lasting = now.since_ms(since) >= READY_GRACE_MS || mutant!(BriefLagUnready);
-                CatchUpReport { is_lasting, ..backlog }
-            }
-            (Standing::Unproved, Some(backlog)) => CatchUpReport { is_lasting: true, ..backlog },
-            _ => CatchUpReport { needs_ms: self.pace.needs_ms(gap_bytes), ..Default::default() },
-        });
+        (self.observed_at, self.pace_ms) = (now, self.pace.needs_ms(gap_bytes));
+        self.backlog = self.measure_backlog(goal, now);
+        let standing = self.next_standing(self.backlog.as_ref(), gap_bytes, now);
+        if seen.is_some() || standing != Standing::Current {
+            self.standing = standing;
+        }
     }
 
     fn note_missing(&mut self, durable_seq: u64, goal_seq: u64, since: Option<Now>, now: Now) {
@@ -151,8 +167,12 @@ impl CatchUpMeter {
         if self.missing.is_empty() {
             return self.steps.clear();
         }
-        if self.steps.back().is_some_and(|last| step.done_bytes <= last.done_bytes) {
-            return;
+        if let Some(last) = self.steps.back().filter(|last| step.done_bytes <= last.done_bytes) {
+            // A long transaction has arrived, and the disk takes its time. The link's rate says nothing about that.
+            if step.done_bytes == last.done_bytes || step.at.since_ms(last.at) < LATE_FROM_MS {
+                return;
+            }
+            self.steps.clear();
         }
         if self.delay_ms(step.at) < LATE_FROM_MS {
             self.steps.clear();

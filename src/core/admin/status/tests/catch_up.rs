@@ -101,7 +101,13 @@ fn a_slave_is_unready_only_for_its_own_lasting_lag_and_the_master_never() {
 
 #[test]
 fn commits_that_wait_for_a_voter_are_told_with_the_time_left() {
-    let setups: [fn(&mut ClusterView); 3] = [
+    let setups: [fn(&mut ClusterView); 4] = [
+        |view| {
+            silence(view, 1);
+            (view.state.mastership, view.state.opened) = (None, false);
+            view.state.fencing = Some(FenceCommand { epoch: 8, ..Default::default() });
+            (edit(view, 3).in_step, edit(view, 3).written_seq) = (false, 101);
+        },
         |view| silence(view, 1),
         |view| view.durability = "all".into(),
         |view| {

@@ -76,7 +76,8 @@ impl Chases {
         // Just after its start, a node may take a former master for the present one, even itself.
         let may_follow = voter::may(Act::TakeAppend, cx) && !members::is_witness(cx);
         let goal = peers::catch_up_goal(cx).filter(|_| may_follow);
-        self.catch_up.observe(own, goal.map(|goal| goal.max(Goal::of(own))), cx.now);
+        let stored_bytes = own.file_bytes.saturating_sub(cx.tasks.pending_write_bytes());
+        self.catch_up.observe(own, stored_bytes, goal.map(|goal| goal.max(Goal::of(own))), cx.now);
     }
 
     fn outrun(&self) -> Option<Outrun> {

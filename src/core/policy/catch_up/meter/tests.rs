@@ -15,6 +15,7 @@ struct Slave {
     master_bytes: u64,
     durable_bytes: u64,
     incoming_bytes: u64,
+    stored_bytes: u64,
     has_slow_link: bool,
     hears_no_master: bool,
 }
@@ -39,7 +40,12 @@ impl Slave {
         };
         let goal = Goal { seq: master_bytes, generation, file_bytes: master_bytes };
         let now = Now { mono_us: self.ms * 1000, wall_us: 0 };
-        self.meter.observe(&beat, Some(goal).filter(|_| !self.hears_no_master), now);
+        self.meter.observe(
+            &beat,
+            self.stored_bytes,
+            Some(goal).filter(|_| !self.hears_no_master),
+            now,
+        );
         beat.catch_up = Some(self.meter.report());
         CatchUp::of(&beat)
     }
@@ -135,6 +141,23 @@ fn pieces_that_a_slow_disk_has_yet_to_store_make_no_slave_current() {
         slave.incoming_bytes += 5 * MIB;
         assert!(!slave.step().is_current());
     }
+}
+
+#[test]
+fn the_time_for_one_long_transaction_follows_from_its_parts_also_during_an_election() {
+    let mut slave = Slave { has_slow_link: true, ..Slave::current() };
+    (slave.master_bytes, slave.incoming_bytes) = (100 * MIB, 99 * MIB);
+    slave.step();
+    (slave.has_slow_link, slave.incoming_bytes, slave.hears_no_master) = (false, 0, true);
+    for _ in 0..100 {
+        slave.stored_bytes += MIB / 4;
+        slave.step();
+    }
+    assert_eq!(slave.step().backlog().unwrap().text(), "75.0 MiB, about 15 s");
+    slave.durable_bytes = slave.master_bytes;
+    assert!(!slave.step().is_current(), "a master may have more");
+    slave.hears_no_master = false;
+    assert!(slave.step().is_current());
 }
 
 #[test]
