@@ -16,7 +16,7 @@ use crate::durus::{MasterAnswer, RequestToMaster};
 use crate::node::state::{Act, Context, Event, local_file, peers, voter};
 use crate::replication::requests::{ReplyEnvelope, RequestEnvelope};
 use crate::replication::wire;
-use crate::types::{Epoch, NodeId, Seq};
+use crate::types::{Epoch, NodeId, Seq, Tip};
 
 /// Marks the ids of confirmations. The numbers of sessions' requests and fetches count from 1, and never have this bit.
 const CONFIRMATION_ID_BIT: u64 = 1 << 63;
@@ -35,8 +35,18 @@ pub struct MasterConfirmation {
 /// How far this node's file must be committed. `len` is the length of the master's file in bytes.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub struct Goal {
-    pub len: u64,
-    pub seq: Seq,
+    len: u64,
+    seq: Seq,
+}
+
+impl Goal {
+    pub fn is_reached_by(&self, tip: &Tip) -> bool {
+        tip.seq >= self.seq && tip.offset >= self.len
+    }
+
+    pub fn bytes_beyond(&self, tip: &Tip) -> u64 {
+        self.len.saturating_sub(tip.offset)
+    }
 }
 
 /// The progress of a confirmation.

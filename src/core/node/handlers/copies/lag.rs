@@ -31,12 +31,12 @@ impl Lag {
             return Some(Lag { node, backlog, left_ms: Some(backlog?.needs_ms?) });
         };
         let durable = cx.file.durable();
-        if durable.seq >= goal.seq && durable.offset >= goal.len {
+        if goal.is_reached_by(&durable) {
             return Lag::of_majority(own, cx);
         }
         let left_ms = backlog.and_then(|backlog| {
             // The master's file may have grown since the goal was set.
-            let lacks_bytes = goal.len.saturating_sub(durable.offset).min(backlog.gap_bytes);
+            let lacks_bytes = goal.bytes_beyond(&durable).min(backlog.gap_bytes);
             let share_ms = backlog.needs_ms?.saturating_mul(lacks_bytes);
             share_ms.checked_div(backlog.gap_bytes)
         });
