@@ -16,7 +16,7 @@ impl Ledger {
             let nth = file.txs.binary_search_by_key(&seq, |(seq, ..)| *seq).ok()?;
             Some(file.txs[nth].1)
         })?;
-        Some(end.saturating_sub(own.parsed_to) as u64)
+        Some(end.saturating_sub(own.len) as u64)
     }
 
     fn current_file(&self, node: usize) -> Option<&File> {
