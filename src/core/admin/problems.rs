@@ -28,7 +28,7 @@ use serde::{Deserialize, Serialize};
 
 use self::Severity::{Critical, Info, Warning};
 use self::full::{DISK_FULL_CODE, LARGE_COMMIT_REFUSED_CODE};
-use self::lag::NODE_UNREADY_CODE;
+use self::lag::{COMMITS_WAIT_CODE, NODE_UNREADY_CODE};
 use super::advice::{Advice, advise_asking_another_node, removals_of_absent_members};
 use super::model::{Claims, Grounds, NEW_DISK_STATE, Status, Verdict};
 use super::view::ClusterView;
@@ -37,7 +37,7 @@ use crate::next_step::{NextStep, ctl, printable, quoted};
 /// All kinds of problems. Within a severity, the status lists them in this order. A code never changes.
 pub const PROBLEM_KINDS: &[ProblemKind] = &[
     problem_kind("commits_refused", Critical, full::find_all_commits_refused),
-    problem_kind("commits_wait_for_catch_up", Critical, lag::find_awaited_voter),
+    problem_kind(COMMITS_WAIT_CODE, Critical, lag::find_awaited_voter),
     problem_kind("unavailable", Critical, nodes::find_cluster_unavailable),
     problem_kind("data_file_removed", Critical, data::find_removed_data_files),
     problem_kind("transactions_lost", Critical, data::find_lost_transactions),
@@ -357,6 +357,12 @@ impl Status {
         let mut of_node =
             self.problems.iter().filter(|problem| problem.subject.as_deref() == Some(name));
         of_node.any(|problem| problem.code == NODE_UNREADY_CODE) && !mutant!(LaggingStaysReady)
+    }
+
+    /// Whether commits wait for a voter that has to catch up.
+    #[doc(hidden)]
+    pub fn do_commits_wait_for_catch_up(&self) -> bool {
+        self.problems.iter().any(|problem| problem.code == COMMITS_WAIT_CODE)
     }
 
     /// The problems for which an operator is needed, the most severe first.

@@ -77,7 +77,8 @@ fn commits_that_wait_for_a_slow_slave_are_told_with_the_time_left() {
     let mut writer = Writer::connect(cluster.nodes[other].durus, PATTERN);
     assert_eq!(status_with_time(&cluster, master, slow)["survives_failures"], 0);
     let forecast = cluster.ctl(&["what-if", "kill", &cluster.nodes[master].name]).done().json();
-    assert!(forecast["master"].is_null(), "{forecast}");
+    let waits = forecast["further_waits"].to_string();
+    assert!(waits.contains(&format!("{} has to catch up", cluster.nodes[slow].name)), "{forecast}");
 
     cluster.kill(master);
     let waiting = thread::spawn(move || writer.commit());

@@ -106,6 +106,7 @@ pub(in crate::ctl) fn run(
 fn may_be_handing_over(status: &Status) -> bool {
     let voters = || status.nodes.iter().filter(|node| node.raft_voter);
     status.verdict != Verdict::Healthy
+        && !status.do_commits_wait_for_catch_up()
         && voters().filter(|node| node.answering).count() > voters().count() / 2
         && voters().any(|node| node.answering && !node.in_step)
 }

@@ -2,7 +2,7 @@
 //!
 //! The simulated cluster gets the members, time limits and settings of the live one, and is brought to the same master,
 //! Raft leader, pauses and absent nodes. Its database is tiny, so nothing is predicted that depends on the size of the
-//! file, and a slave that is not current counts as absent.
+//! file. The time that a node needs to catch up is only named.
 
 mod client;
 mod world;
@@ -80,6 +80,7 @@ struct Forecast {
     decisions: Vec<String>,
     #[serde(rename = "clients")]
     client_observations: Vec<client::ClientObservations>,
+    further_waits: Vec<String>,
     #[serde(rename = "at_risk")]
     risk_messages: Vec<String>,
     assumed: Vec<String>,
@@ -98,7 +99,7 @@ pub(in crate::ctl) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Fai
     let delays =
         SimulatedDelays { disk_sync_us: us(args.sync), one_way_us: us(args.round_trip / 2) };
     let mut world = SimulatedCluster::new(&live, &timing, delays);
-    let absent = mirror_live_cluster(&mut world, &live, &catch_up, &settings).map_err(|why| {
+    let absent = mirror_live_cluster(&mut world, &live, &settings).map_err(|why| {
         refused(format!(
             "the present state cannot be simulated: {why:#}. See `packmaster ctl status`"
         ))
@@ -108,15 +109,24 @@ pub(in crate::ctl) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Fai
     forecast.assumed.push(format!("a sync takes {sync:?}, and a round trip {round_trip:?}"));
     forecast.assumed.push("a tiny database, and no time for computing".into());
     forecast.assumed.extend(absent);
+    forecast.further_waits = catch_up.iter().filter_map(further_wait).collect();
     let json = serde_json::to_value(&forecast).expect("a forecast is always representable");
     Ok(CtlOutput { text: render_forecast(&forecast, &live), json, exit_code: 0 })
+}
+
+/// What the simulation leaves out about a node that is not current.
+fn further_wait(row: &CatchUpStatus) -> Option<String> {
+    let time =
+        row.seconds.map_or("for an unknown time".into(), |seconds| format!("about {seconds:.0} s"));
+    let text =
+        format!("BUT {0} has to catch up: commits that need {0} wait {time} longer", row.name);
+    row.slow_part.map(|_| text)
 }
 
 /// Brings the simulated cluster to the state of the live one. Returns what it assumes for that.
 fn mirror_live_cluster(
     world: &mut SimulatedCluster,
     live: &Status,
-    catch_up: &[CatchUpStatus],
     settings: &ConfigListing,
 ) -> anyhow::Result<Vec<String>> {
     let leaders = live.master.clone().zip(live.raft_leader.as_ref());
@@ -149,19 +159,6 @@ fn mirror_live_cluster(
         if !node.answering || (!node.in_step && !is_cut(&node.name)) {
             world.kill_node(world.node_index(&node.name));
             assumed.push(format!("{} stays away ({})", node.name, node.state_in_words()));
-        }
-    }
-    for CatchUpStatus { name, seconds, .. } in catch_up.iter().filter(|row| row.slow_part.is_some())
-    {
-        let time =
-            seconds.map_or("an unknown time".into(), |seconds| format!("about {seconds:.0} s"));
-        if live.master.as_ref() == Some(name) {
-            assumed.push(format!("the disk of {name} has caught up, for which it needs {time}"));
-        } else {
-            world.kill_node(world.node_index(name));
-            assumed.push(format!(
-                "{name} stays away; it would really count after {time}, when it has caught up"
-            ));
         }
     }
     for [one, other] in &live.broken_links {
@@ -244,6 +241,7 @@ fn simulate_scenario(
         tolerable_failures: after.survives_failures,
         decisions: new.map(|decision| decision_line(decision, began_us)).collect(),
         client_observations,
+        further_waits: Vec::new(),
         risk_messages: at_risk,
         assumed: Vec::new(),
     })
@@ -280,7 +278,7 @@ fn render_forecast(forecast: &Forecast, live: &Status) -> String {
     let sentences = forecast.summary.split_inclusive(". ");
     let rows = [
         ("master", vec![master]),
-        ("clients", clients.collect()),
+        ("clients", clients.chain(forecast.further_waits.clone()).collect()),
         ("at risk", forecast.risk_messages.clone()),
         ("decisions", forecast.decisions.clone()),
         ("status", sentences.map(|sentence| sentence.trim_end().to_owned()).collect()),

@@ -6,6 +6,7 @@ use crate::next_step::{NextStep, ctl};
 use crate::policy::catch_up::{CatchUp, SlowPart};
 use crate::types::NodeId;
 
+pub const COMMITS_WAIT_CODE: &str = "commits_wait_for_catch_up";
 /// The code of the problem from which the readiness checks learn that a slave lags.
 pub const NODE_UNREADY_CODE: &str = "node_unready";
 
