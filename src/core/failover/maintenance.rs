@@ -28,9 +28,10 @@ pub(super) struct MaintenanceTimers {
 /// Checks that another node can take over the work of `node` now.
 pub fn check_successor_for_drain(view: &ControllerView<'_>, node: NodeId) -> Result<(), Refusal> {
     let is_master = view.state.master().is_some_and(|(master, _)| master == node);
-    if is_master && view.best_in_sync(node, |id| view.is_free_of_maintenance(id)).is_none() {
+    let fits = |id| view.is_free_of_maintenance(id) && view.catch_up(id).is_current();
+    if is_master && view.best_in_sync(node, fits).is_none() {
         return Err(format!(
-            "{NO_SUCCESSOR} from {} now: a node must be in sync, and neither drained nor paused. See \
+            "{NO_SUCCESSOR} from {} now: a node must be current, and neither drained nor paused. See \
              `packmaster ctl status`",
             member_name(view, node)
         )

@@ -101,7 +101,7 @@ pub(in crate::admin) fn wait_text(view: &ClusterView, node: NodeId, backlog: &Ba
 }
 
 /// A clause such as "n3 is catching up (25.0 MiB, about 33 s)".
-pub(in crate::admin) fn lag_text(name: &str, value: CatchUp) -> String {
+pub(crate) fn lag_text(name: &str, value: CatchUp) -> String {
     match value {
         CatchUp::Current { .. } => format!("{name} is current"),
         CatchUp::CatchingUp(backlog) => format!("{name} is catching up ({})", backlog.text()),

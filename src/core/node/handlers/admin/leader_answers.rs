@@ -16,6 +16,7 @@ use super::members::{
 use super::plan::{AdminRequestPlan, member_named};
 use super::rejection::Rejection;
 use super::restore;
+use crate::admin::status::catch_up::lag_text;
 use crate::control::{Refusal, settings};
 use crate::failover::controller::{PromoteRequest, may_promote};
 use crate::node::state::{Context, Event, consensus};
@@ -109,7 +110,15 @@ fn request_promotion(
         )
         .into());
     }
+    let catch_up = consensus::controller_view(own, cx).catch_up(target);
     let lag = describe_lag(target, cx);
+    if promote.dry_run && !catch_up.is_current() {
+        let lag = lag_text(&promote.node, catch_up);
+        return Ok(format!(
+            "{lag}. It would take over only when it has caught up, and the promote would be cancelled if its gap has \
+             not shrunk for a minute"
+        ));
+    }
     if promote.dry_run {
         return Ok(format!(
             "{} would take over: {lag}; clients of every node would wait for some milliseconds",
@@ -123,7 +132,9 @@ fn request_promotion(
     };
     cx.emit(Event::PromoteAsked(PromoteRequest { target, asked_by, why }, epoch));
     cx.request_controller_run();
-    Ok(format!("{} takes over as soon as it has nearly caught up", promote.node))
+    let backlog =
+        catch_up.backlog().map(|backlog| format!(" ({})", backlog.text())).unwrap_or_default();
+    Ok(format!("{} takes over as soon as it has nearly caught up{backlog}", promote.node))
 }
 
 fn describe_lag(target: NodeId, cx: &Context) -> String {
