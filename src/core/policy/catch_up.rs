@@ -89,7 +89,8 @@ impl CatchUp {
             return CatchUp::Current { needs_ms: report.needs_ms };
         }
         let backlog = Backlog::of(&report);
-        if backlog.clients_bytes_per_s > backlog.own_bytes_per_s {
+        // A master that holds commits for its disk lets the clients write only as much as it stores.
+        if backlog.clients_bytes_per_s > backlog.own_bytes_per_s || beat.commits_wait_for_disk {
             CatchUp::FallingBehind(backlog)
         } else {
             CatchUp::CatchingUp(backlog)

@@ -2,6 +2,8 @@
 
 use super::{Facts, Finding};
 use crate::admin::status::catch_up::{awaited_voter, lag_text, wait_text};
+use crate::admin::status::safety::is_lag_all_that_is_wrong;
+use crate::admin::view::ClusterView;
 use crate::next_step::{NextStep, ctl};
 use crate::policy::catch_up::{CatchUp, SlowPart};
 use crate::types::NodeId;
@@ -22,10 +24,11 @@ pub(super) fn find_awaited_voter(facts: &Facts<'_>) -> Vec<Finding> {
 }
 
 /// The problem `node_not_in_sync` of a voter that follows, but is not current.
-pub(super) fn finding_of_lagging_voter(name: &str, value: CatchUp) -> Finding {
-    Finding::new(format!("{}.", lag_text(name, value)), advise_on_lag(name, value))
-        .about(name)
-        .suggest()
+pub(super) fn finding_of_lagging_voter(view: &ClusterView, id: NodeId, value: CatchUp) -> Finding {
+    let name = view.name(id);
+    let text = format!("{}.", lag_text(&name, value));
+    let finding = Finding::new(text, advise_on_lag(&name, value)).about(&name).suggest();
+    if is_lag_all_that_is_wrong(view) { finding.advise_first() } else { finding }
 }
 
 /// For a voter, `node_not_in_sync` is the warning. Nothing waits for a learner.
@@ -37,7 +40,9 @@ pub(super) fn find_unready_slaves(facts: &Facts<'_>) -> Vec<Finding> {
         value.backlog().filter(|backlog| backlog.is_lasting && is_slave)?;
         let name = view.name(id);
         let text = format!("{name} is not ready for clients until it has caught up.");
-        Some(Finding::new(text, advise_on_lag(&name, value)).about(&name).omit_from_summary())
+        let finding =
+            Finding::new(text, advise_on_lag(&name, value)).about(&name).omit_from_summary();
+        Some(if matches!(value, CatchUp::FallingBehind(_)) { finding.suggest() } else { finding })
     };
     view.data_members().filter_map(|member| finding(NodeId(member.id))).collect()
 }

@@ -81,7 +81,7 @@ pub(super) fn find_voters_not_in_sync(facts: &Facts<'_>) -> Vec<Finding> {
             return None;
         }
         if let DegradedReason::Behind(_, value) = reason {
-            return Some(lag::finding_of_lagging_voter(&node.name, *value));
+            return Some(lag::finding_of_lagging_voter(facts.view, *id, *value));
         }
         let text = format!("{}.", degraded_reason_text(facts.view, facts.status, reason));
         let advice = facts.advice_about(&node.name);

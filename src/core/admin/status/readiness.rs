@@ -77,7 +77,9 @@ pub enum ReadinessFailure {
     #[error("not in sync: {0}")]
     NotInStep(String),
     /// The node is this many bytes behind: it needs too long for them, or they are more than the check allows.
-    #[error("{0} bytes behind")]
+    #[error(
+        "{0} bytes behind; `packmaster status` shows the time that this node needs to catch up"
+    )]
     Behind(u64),
     /// The node is quarantined or failing, and has this state.
     #[error("{0}")]

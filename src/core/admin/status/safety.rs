@@ -136,6 +136,11 @@ pub(in crate::admin) fn degraded_reasons(view: &ClusterView) -> Vec<DegradedReas
     found
 }
 
+pub(in crate::admin) fn is_lag_all_that_is_wrong(view: &ClusterView) -> bool {
+    let reasons = degraded_reasons(view);
+    !reasons.is_empty() && reasons.iter().all(|reason| matches!(reason, DegradedReason::Behind(..)))
+}
+
 fn disk_space_degraded_reasons(view: &ClusterView) -> Vec<DegradedReason> {
     let refused = view.smallest_refused_commit_bytes().map(DegradedReason::LargeCommitsRefused);
     let witnesses = view.raft_voters().into_iter().filter(|id| view.is_witness(*id));

@@ -121,7 +121,7 @@ impl Summary<'_> {
                 "Two voters are not safer than one: commits stop if either fails. Add a third, or a witness, on a host \
                  of its own."
             }
-            (Certainty::Disproved, _) if is_lag_all_that_is_wrong(self.view) => {
+            (Certainty::Disproved, _) if safety::is_lag_all_that_is_wrong(self.view) => {
                 "After a further failure, commits may have to wait that long."
             }
             (Certainty::Disproved, _) => "The cluster survives no further failure.",
@@ -129,11 +129,6 @@ impl Summary<'_> {
         };
         sentence.to_owned()
     }
-}
-
-fn is_lag_all_that_is_wrong(view: &ClusterView) -> bool {
-    let reasons = safety::degraded_reasons(view);
-    !reasons.is_empty() && reasons.iter().all(|reason| matches!(reason, DegradedReason::Behind(..)))
 }
 
 fn local_risk_sentence(status: &Status) -> String {
@@ -251,6 +246,12 @@ pub(in crate::admin) fn degraded_reason_text(
         }
         LargeCommitsRefused(bytes) => format!("it refuses {}", refused_commits_text(view, *bytes)),
         NotCounted(node) => format!("{} does not count as a voter yet", name(node)),
+        Behind(node, value) if view.serving_master() == Some(*node) => {
+            format!(
+                "its own disk is behind ({})",
+                value.backlog().map(|it| it.text()).unwrap_or_default()
+            )
+        }
         Behind(node, value) => catch_up::lag_text(&name(node), *value),
         Damaged { node, block_count: 1 } => {
             format!("a damaged block of {}'s file is not repaired", name(node))
@@ -393,7 +394,12 @@ fn no_quorum_summary(summary: &Summary<'_>) -> String {
     let is_rebasing = |node: &&NodeStatus| {
         node.answering && node.is_data_voter() && node.generation < status.generation_number()
     };
-    let rebasing = Vec::from_iter(status.nodes.iter().filter(is_rebasing).map(|node| &*node.name));
+    let with_time =
+        |node: &NodeStatus| match node.rebases.now.as_ref().and_then(|now| now.seconds_left) {
+            Some(seconds) => format!("{} (about {seconds:.0} s left)", node.name),
+            None => node.name.clone(),
+        };
+    let rebasing = Vec::from_iter(status.nodes.iter().filter(is_rebasing).map(with_time));
     let why = match blocked {
         Some(blocked) => format!("{why}, since {blocked}"),
         None if state.fencing.is_some() && !rebasing.is_empty() => format!(

@@ -130,7 +130,8 @@ impl CatchUpMeter {
         self.pace.observe(goal.file_bytes, durable.offset, now);
 
         let waits_for_disk = beat.written_seq > durable.seq;
-        let vote = if waits_for_disk { 1 } else { -1 };
+        // No link is to blame while there is no master.
+        let vote = if waits_for_disk { 1 } else { -i8::from(seen.is_some()) };
         let earlier_votes = if self.missing.is_empty() { 0 } else { self.disk_votes };
         self.disk_votes = (earlier_votes + vote).clamp(-SLOW_PART_VOTES, SLOW_PART_VOTES);
         // The pieces of a long transaction are progress only while the link sets the rate.

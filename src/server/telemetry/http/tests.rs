@@ -53,7 +53,7 @@ async fn a_slave_that_is_too_far_behind_does_not_count() {
     let slave = view(2);
     assert_eq!(code(&slave, "/slave?lag_bytes=100").await, 200);
     let (code_, _, why) = get(&slave, "/slave?lag_bytes=99").await;
-    assert_eq!((code_, why.as_str()), (503, "100 bytes behind\n"));
+    assert!(code_ == 503 && why.starts_with("100 bytes behind;"), "{code_} {why}");
     assert_eq!(code(&slave, "/slave?lag_bytes=many").await, 400);
 }
 
