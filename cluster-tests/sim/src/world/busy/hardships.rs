@@ -114,6 +114,10 @@ impl World {
 
     // ---- slow parts ----
 
+    pub(super) fn has_slow_parts(&self) -> bool {
+        !self.busy.hardships.slow_parts.is_empty()
+    }
+
     /// Returns the number of the slow part.
     pub(in crate::world) fn make_slow(&mut self, host: usize, part: Part, bytes_per_s: u64) -> u64 {
         self.trace.line(format_args!("FAULT {part:?} of host {}: {bytes_per_s} B/s", host + 1));
