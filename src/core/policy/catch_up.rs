@@ -9,7 +9,7 @@ mod meter;
 use packmaster_proto::control::{Beat, CatchUpReport};
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::meter::{CatchUpMeter, Goal};
+pub(crate) use self::meter::{CatchUpMeter, DiskProgress, Goal};
 use crate::types::bytes_text;
 
 /// The stated bound: clients wait no longer than this for a current node to catch up.

@@ -14,6 +14,11 @@ const SHORT_BATCH_FRACTION: u64 = 16;
 /// At least this fraction of a batch's time counts for its bytes, since syncs may have become faster.
 const BYTES_TIME_FRACTION_MIN: u64 = 8;
 
+/// The greatest batch of a disk that has kept up so far.
+pub(crate) fn first_batch_bytes(bytes_min: u64) -> u64 {
+    FIRST_BATCH_FACTOR * bytes_min
+}
+
 /// The size of the next batch, and the measurements that it depends on.
 pub struct BatchLimit {
     bytes_min: u64,
@@ -27,7 +32,7 @@ pub struct BatchLimit {
 impl BatchLimit {
     /// A batch may always have `bytes_min`.
     pub fn new(bytes_min: u64) -> BatchLimit {
-        let bytes_max = FIRST_BATCH_FACTOR * bytes_min;
+        let bytes_max = first_batch_bytes(bytes_min);
         BatchLimit { bytes_min, bytes_max, batch_bytes: 0, sync_us: 0 }
     }
 
@@ -54,7 +59,7 @@ impl BatchLimit {
             self.sync_us = took_us;
         }
         if has_kept_up {
-            self.bytes_max = self.bytes_max.min(FIRST_BATCH_FACTOR * self.bytes_min);
+            self.bytes_max = self.bytes_max.min(first_batch_bytes(self.bytes_min));
         }
     }
 }

@@ -48,6 +48,15 @@ impl Goal {
     }
 }
 
+/// What only a node itself knows of its disk.
+#[derive(Clone, Copy, Debug)]
+pub struct DiskProgress {
+    /// How much of its file is on the disk, with the parts of a long transaction.
+    pub stored_bytes: u64,
+    /// A disk that has just become slow reports its progress after at most this many bytes.
+    pub step_bytes: u64,
+}
+
 /// Measures one process of one node.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct CatchUpMeter {
@@ -103,12 +112,17 @@ impl CatchUpMeter {
         self.pace.bytes().filter(|bytes| *bytes > PACE_BYTES_MIN).unwrap_or(0)
     }
 
-    /// Takes the node's newest heartbeat. `stored_bytes`: how much of its file is on its disk, with the parts of a long
-    /// transaction; 0 if only its position is known. `goal` is None while no master is heard.
+    /// Takes the node's newest heartbeat. `goal` is None while no master is heard.
     ///
     /// An election may wait for this node's disk. So the measurement then goes on with the last goal, but that cannot
     /// show that the node is current.
-    pub fn observe(&mut self, beat: &Beat, stored_bytes: u64, goal: Option<Goal>, now: Now) {
+    pub fn observe(
+        &mut self,
+        beat: &Beat,
+        disk: Option<DiskProgress>,
+        goal: Option<Goal>,
+        now: Now,
+    ) {
         if self.goal_seen_at.take_if(|at| now.since_ms(*at) > UNSEEN_MS_MAX).is_some() {
             (self.standing, self.backlog) = (Standing::Unproved, None);
         }
@@ -136,12 +150,14 @@ impl CatchUpMeter {
         self.disk_votes = (earlier_votes + vote).clamp(-SLOW_PART_VOTES, SLOW_PART_VOTES);
         // The pieces of a long transaction are progress only while the link sets the rate.
         let arrived_bytes = if waits_for_disk { 0 } else { beat.incoming_bytes };
-        let done_bytes = stored_bytes.max(durable.offset) + arrived_bytes;
+        let done_bytes =
+            disk.map_or(0, |disk| disk.stored_bytes).max(durable.offset) + arrived_bytes;
         self.note_step(Step { at: now, done_bytes, goal_bytes: goal.file_bytes });
 
         let gap_bytes = goal.file_bytes.saturating_sub(durable.offset);
         (self.observed_at, self.pace_ms) = (now, self.pace.needs_ms(gap_bytes));
-        self.backlog = self.measure_backlog(goal, now);
+        let writing = disk.filter(|_| waits_for_disk);
+        self.backlog = self.measure_backlog(goal, writing.map(|disk| disk.step_bytes), now);
         let standing = self.next_standing(self.backlog.as_ref(), gap_bytes, now);
         if seen.is_some() || standing != Standing::Current {
             self.standing = standing;
@@ -184,8 +200,14 @@ impl CatchUpMeter {
         }
     }
 
-    /// None unless the node is late. `needs_ms` is 0 while nothing says how long it needs.
-    fn measure_backlog(&self, goal: Goal, now: Now) -> Option<CatchUpReport> {
+    /// None unless the node is late. `needs_ms` is 0 while nothing says how long it needs. `step_bytes`: the most that
+    /// the write in progress has, if that is known.
+    fn measure_backlog(
+        &self,
+        goal: Goal,
+        step_bytes: Option<u64>,
+        now: Now,
+    ) -> Option<CatchUpReport> {
         let (first, last) = self.steps.front().zip(self.steps.back())?;
         if self.delay_ms(now) < LATE_FROM_MS {
             return None;
@@ -197,19 +219,21 @@ impl CatchUpMeter {
             waits_for_disk: self.disk_votes > 0,
             ..Default::default()
         };
-        // A disk stores in batches, so the rate is that between two steps. A write that has taken some time, and is
-        // not done, may well take as long again.
+        // A disk stores in batches, so the rate is that between two steps. A write that is not done may well take as
+        // long again, and so may each further one.
         let (span_ms, stuck_ms) = (last.at.since_ms(first.at), now.since_ms(last.at));
+        let step_bytes = step_bytes.filter(|_| stuck_ms >= BEHIND_FROM_MS).unwrap_or(u64::MAX);
+        let least_ms = stuck_ms.max(scaled(gap_bytes, stuck_ms, step_bytes));
         if span_ms >= RATE_SPAN_MS_MIN {
             let stored_bytes = last.done_bytes - first.done_bytes;
             report.own_bytes_per_s = scaled(stored_bytes, 1000, span_ms);
             let grown_bytes = last.goal_bytes.saturating_sub(first.goal_bytes);
             report.clients_bytes_per_s = scaled(grown_bytes, 1000, span_ms);
-            report.needs_ms = scaled(gap_bytes, span_ms, stored_bytes).max(stuck_ms).max(1);
-        } else if stuck_ms > CURRENT_MS_MAX {
+            report.needs_ms = scaled(gap_bytes, span_ms, stored_bytes).max(least_ms).max(1);
+        } else if least_ms > CURRENT_MS_MAX {
             let grown_bytes = goal.file_bytes.saturating_sub(last.goal_bytes);
             report.clients_bytes_per_s = scaled(grown_bytes, 1000, stuck_ms);
-            report.needs_ms = stuck_ms;
+            report.needs_ms = least_ms;
         }
         Some(report)
     }

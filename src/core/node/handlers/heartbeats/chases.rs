@@ -7,8 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::node::state::voter::{self, Act};
 use crate::node::state::{Context, local_file, members, peers};
-use crate::policy::catch_up::{CatchUpMeter, Goal};
+use crate::policy::catch_up::{CatchUpMeter, DiskProgress, Goal};
 use crate::policy::gain::{GainMeter, Shortfall, Tolerance};
+use crate::storage::batch::first_batch_bytes;
 use crate::types::Now;
 
 /// What this node knows about its own speed.
@@ -76,8 +77,11 @@ impl Chases {
         // Just after its start, a node may take a former master for the present one, even itself.
         let may_follow = voter::may(Act::TakeAppend, cx) && !members::is_witness(cx);
         let goal = peers::catch_up_goal(cx).filter(|_| may_follow);
-        let stored_bytes = own.file_bytes.saturating_sub(cx.tasks.pending_write_bytes());
-        self.catch_up.observe(own, stored_bytes, goal.map(|goal| goal.max(Goal::of(own))), cx.now);
+        let disk = DiskProgress {
+            stored_bytes: own.file_bytes.saturating_sub(cx.tasks.pending_write_bytes()),
+            step_bytes: first_batch_bytes(cx.setup.pacing.piece_max),
+        };
+        self.catch_up.observe(own, Some(disk), goal.map(|goal| goal.max(Goal::of(own))), cx.now);
     }
 
     fn outrun(&self) -> Option<Outrun> {

@@ -36,6 +36,6 @@ pub fn measure_older_peer(from: NodeId, beat: &mut Beat, cx: &mut Context) {
     if *boot != beat.boot {
         (*boot, *meter) = (beat.boot, CatchUpMeter::default());
     }
-    meter.observe(beat, 0, goal, cx.now);
+    meter.observe(beat, None, goal, cx.now);
     beat.catch_up = Some(meter.report());
 }

@@ -15,7 +15,8 @@ struct Slave {
     master_bytes: u64,
     durable_bytes: u64,
     incoming_bytes: u64,
-    stored_bytes: u64,
+    /// None: another node measures this one.
+    stored_bytes: Option<u64>,
     has_slow_link: bool,
     hears_no_master: bool,
 }
@@ -40,12 +41,10 @@ impl Slave {
         };
         let goal = Goal { seq: master_bytes, generation, file_bytes: master_bytes };
         let now = Now { mono_us: self.ms * 1000, wall_us: 0 };
-        self.meter.observe(
-            &beat,
-            self.stored_bytes,
-            Some(goal).filter(|_| !self.hears_no_master),
-            now,
-        );
+        let disk = self
+            .stored_bytes
+            .map(|stored_bytes| DiskProgress { stored_bytes, step_bytes: 4 * MIB });
+        self.meter.observe(&beat, disk, Some(goal).filter(|_| !self.hears_no_master), now);
         beat.catch_up = Some(self.meter.report());
         CatchUp::of(&beat)
     }
@@ -134,9 +133,9 @@ fn the_pieces_of_a_long_transaction_are_progress() {
 #[test]
 fn pieces_that_a_slow_disk_has_yet_to_store_make_no_slave_current() {
     let mut slave = Slave::current();
-    slave.master_bytes = 50 * MIB;
+    slave.master_bytes = 100 * MIB;
     assert!(!slave.run(10_000, 0, 0).last().unwrap().is_current());
-    (slave.durable_bytes, slave.master_bytes, slave.has_slow_link) = (50 * MIB, 100 * MIB, true);
+    (slave.durable_bytes, slave.has_slow_link) = (50 * MIB, true);
     for _ in 0..10 {
         slave.incoming_bytes += 5 * MIB;
         assert!(!slave.step().is_current());
@@ -149,8 +148,8 @@ fn the_time_for_one_long_transaction_follows_from_its_parts_also_during_an_elect
     (slave.master_bytes, slave.incoming_bytes) = (100 * MIB, 99 * MIB);
     slave.step();
     (slave.has_slow_link, slave.incoming_bytes, slave.hears_no_master) = (false, 0, true);
-    for _ in 0..100 {
-        slave.stored_bytes += MIB / 4;
+    for step in 1..=100 {
+        slave.stored_bytes = Some(step * MIB / 4);
         slave.step();
     }
     assert_eq!(slave.step().backlog().unwrap().text(), "75.0 MiB, about 15 s");
@@ -158,6 +157,15 @@ fn the_time_for_one_long_transaction_follows_from_its_parts_also_during_an_elect
     assert!(!slave.step().is_current(), "a master may have more");
     slave.hears_no_master = false;
     assert!(slave.step().is_current());
+}
+
+#[test]
+fn a_disk_that_is_late_with_the_first_part_of_a_long_transaction_is_behind_after_two_seconds() {
+    let mut slave = Slave { stored_bytes: Some(0), ..Slave::current() };
+    slave.master_bytes = 24 * MIB;
+    let values = slave.run(8000, 0, 0);
+    assert_eq!(first_ms(&values, |value| !value.is_current()), Some(2050));
+    assert_eq!(values.last().unwrap().backlog().unwrap().text(), "24.0 MiB, about 48 s");
 }
 
 #[test]
