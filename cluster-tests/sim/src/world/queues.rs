@@ -49,6 +49,10 @@ impl World {
     pub(super) fn check_disk_queue(&self, node: usize) {
         let Some(process) = &self.hosts[node].process else { return };
         let Some((_, DiskTask::Append { file, .. })) = process.tasks.last() else { return };
+        // BackgroundIsBounded has the bound for the file of a later generation.
+        if generation_of(file.name()) > Some(process.core.generation()) {
+            return;
+        }
         let bytes_for_file = |(_, task): &(u64, DiskTask)| match task {
             DiskTask::Append { file: other, bytes, .. } if other.name() == file.name() => {
                 bytes.len() as u64
