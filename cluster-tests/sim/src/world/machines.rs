@@ -286,7 +286,10 @@ impl World {
     /// The batch of tasks that the node's disk is writing.
     pub(super) fn running_write(&self, node: usize) -> RunningWrite {
         let host = &self.hosts[node];
-        let is_end = |event: &Event| matches!(event, Event::DiskRun { node: of, life } if (*of, *life) == (node, host.life));
+        let is_end = |event: &Event| match event {
+            Event::DiskRun { node: of, life } => (*of, *life) == (node, host.life),
+            _ => false,
+        };
         let end_us =
             self.queue.iter().find(|(_, event)| is_end(event)).map(|((at_us, _), _)| *at_us);
         let Some((process, end_us)) = host.process.as_ref().zip(end_us) else {

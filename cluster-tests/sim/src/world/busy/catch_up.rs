@@ -1,5 +1,5 @@
-//! **ClaimKeepsItsTime:** after a failure that the status said the cluster would survive, and at a slave that says it is
-//! ready, no client waits longer than 5 s for a node to catch up.
+//! **ClaimKeepsItsTime:** after a failure that the status said the cluster would survive, and at a slave that says it
+//! is ready, no client waits longer than 5 s for a node to catch up.
 //!
 //! That is checked twice. At each look, the status of every node is compared with the disks (`lag`), as if any node
 //! could fail now. And the clients show what really happens: the small writer after a failure, and a reader at each
@@ -112,7 +112,7 @@ impl World {
         let lagging = voters.find(|node| self.is_known_to_be_too_far(*node, 0, NEWS_US));
         if let Some(lagging) = lagging.filter(|_| report.claims.survives_failure == Proved) {
             panic!(
-                "violated ClaimKeepsItsTime: n{} says that the cluster survives a failure, but n{} is too far behind;{}",
+                "violated ClaimKeepsItsTime: n{} claims to survive a failure, but n{} is too far behind;{}",
                 asked + 1,
                 lagging + 1,
                 self.ledger.describe()

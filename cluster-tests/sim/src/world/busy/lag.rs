@@ -54,8 +54,8 @@ impl World {
         self.busy.lags.of_nodes.get(&node).copied().unwrap_or_default()
     }
 
-    /// Whether the status may deny that the node is near. Unless the clients of the busy world write, that is known only
-    /// of a node that lacks commits while a story has slowed its disk or its link.
+    /// Whether the status may deny that the node is near. Unless the clients of the busy world write, that is known
+    /// only of a node that lacks commits while a story has slowed its disk or its link.
     pub(in crate::world) fn may_lag(&self, node: usize) -> Option<bool> {
         if self.busy.load.is_none() && self.has_slow_parts() {
             let usual = self.usual_speeds();
