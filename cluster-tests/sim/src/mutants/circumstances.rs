@@ -321,10 +321,6 @@ pub fn options_for(mutant: Mutant) -> Options {
             last_pack_permille: 1000,
             ..with_speed(ThroughputLimits::FAST)
         },
-        M::DiskStuckByClock => Options {
-            faults: false,
-            ..with_speed(ThroughputLimits { disk: mb(20), ..ThroughputLimits::FAST })
-        },
         M::AnswersPileUp => Options {
             clients: 8,
             ..with_speed(ThroughputLimits {

@@ -150,6 +150,7 @@ pub fn story_for(mutant: Mutant) -> Option<Story> {
         M::OnlyOwnMemoryCounts => memory::a_commit_must_fit_the_smallest_voter,
         M::DiskQueueUnbounded => queues::commits_wait_for_the_masters_slow_disk,
         M::DiskBatchUnbounded => queues::a_long_commit_on_a_slow_disk_causes_no_election,
+        M::DiskStuckByClock => queues::a_disk_gets_more_time_while_much_waits_for_it,
         M::HeldCommitsUnbounded => queues::the_master_keeps_only_some_of_the_commits_that_wait,
         M::SlowMasterStays | M::HandoverBackAndForth => queues::a_slow_master_hands_over_once,
         M::HandoverToEqualDisk => queues::a_master_stays_if_all_disks_are_slow,

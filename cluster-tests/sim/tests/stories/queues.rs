@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
+use packmaster_sim::physics::mb;
 use packmaster_sim::scenario::{Scenario, Setup, seconds};
+use packmaster_sim::switches::Part;
 
 const PROXY: usize = 3;
 const PROBLEM: &str = "master_disk_slow";
@@ -87,6 +89,19 @@ scenario!(
         require_no_election(cluster, seconds(26), "during a long commit");
         let are_stored = cluster.acknowledged_commits() == before + 2;
         cluster.require(are_stored, "violated Liveness: a commit is not stored on a slow disk");
+        cluster.end_import();
+    }
+);
+
+scenario!(
+    /// Each part of the commit takes longer than a short write may.
+    #[seeds(2, may_miss = 0)]
+    fn a_disk_gets_more_time_while_much_waits_for_it(setup: &mut Setup) {
+        let cluster = start(setup);
+        cluster.slow_down(cluster.master(), Part::Disk, mb(1) / 3);
+        let client = cluster.add_client(PROXY);
+        cluster.begin_large_commit(client, 0, 195_000);
+        require_no_election(cluster, seconds(10), "during a long commit");
         cluster.end_import();
     }
 );
