@@ -180,6 +180,10 @@ impl PeerClaimCounter {
             .any(|((_, of), made)| *of == claim && made.is_fresh(now) && made.is_accepted())
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.counts.is_empty()
+    }
+
     /// Whether some peer makes this claim at present.
     pub fn is_claimed_by_any_peer(&self, claim: PeerClaimKind, now: Now) -> bool {
         self.counts.iter().any(|((_, of), made)| *of == claim && made.is_fresh(now))

@@ -39,6 +39,9 @@ impl TurnWaitMeter {
     /// Returns the waits since the last call. `awaited_turns` are those for which others wait from now on.
     pub fn measure(&mut self, awaited_turns: Vec<AwaitedTurn>, now: Now) -> Vec<TurnWait> {
         let before = std::mem::replace(self, TurnWaitMeter { awaited_turns, measured_at: now });
+        if before.awaited_turns.is_empty() {
+            return Vec::new();
+        }
         let elapsed_us = now.mono_us.saturating_sub(before.measured_at.mono_us);
         let wait = |turn: AwaitedTurn| TurnWait {
             client_name: turn.client_name,

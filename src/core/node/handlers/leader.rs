@@ -15,6 +15,8 @@ use crate::types::{Epoch, NodeId};
 #[derive(Default, Serialize, Deserialize)]
 pub(in crate::node) struct ControllerRunner {
     controller: Controller,
+    /// The controller may have changed since its last reset. Otherwise a follower would reset it in every step.
+    is_controller_used: bool,
     /// When the controller runs next, in microseconds of the monotonic clock.
     next_run_us: u64,
 }
@@ -23,7 +25,9 @@ impl ControllerRunner {
     /// Whether the controller must run now. A node that is no longer the leader forgets what it knew as leader.
     pub(in crate::node) fn take_due_run(&mut self, cx: &mut Context) -> bool {
         if !cx.raft.driver().is_leader() || cx.voter.quarantine().is_some() {
-            self.controller.reset();
+            if std::mem::take(&mut self.is_controller_used) {
+                self.controller.reset();
+            }
             cx.raft.take_pack_requests();
             return false;
         }
@@ -35,8 +39,15 @@ impl ControllerRunner {
         due || !cx.raft.unchecked_pack_requests().is_empty()
     }
 
+    fn controller_mut(&mut self) -> &mut Controller {
+        self.is_controller_used = true;
+        &mut self.controller
+    }
+
     pub(in crate::node) fn run_controller(&mut self, own: &Beat, cx: &mut Context) {
-        for decision in self.controller.decide_next_actions(&consensus::controller_view(own, cx)) {
+        for decision in
+            self.controller_mut().decide_next_actions(&consensus::controller_view(own, cx))
+        {
             perform_controller_action(decision, cx);
         }
         if let Some(fence) = consensus::unapplied_fence(cx) {
@@ -61,11 +72,11 @@ impl ControllerRunner {
     }
 
     pub(in crate::node) fn on_state_changed(&mut self) {
-        self.controller.on_state_changed();
+        self.controller_mut().on_state_changed();
     }
 
     pub(in crate::node) fn on_report(&mut self, from: NodeId, report: VoterPositionReport) {
-        self.controller.on_position_report(from, report);
+        self.controller_mut().on_position_report(from, report);
     }
 
     pub(in crate::node) fn request_promotion(
@@ -74,7 +85,7 @@ impl ControllerRunner {
         epoch: Epoch,
         cx: &Context,
     ) {
-        self.controller.request_promotion(request, epoch, cx.now);
+        self.controller_mut().request_promotion(request, epoch, cx.now);
     }
 
     pub(in crate::node) fn fill_node_report(&self, report: &mut NodeReport) {

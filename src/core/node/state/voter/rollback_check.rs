@@ -83,7 +83,9 @@ impl Voter {
 pub(super) fn is_accused(cx: &Context) -> bool {
     use PeerClaimKind::{DiskForgotten, RaftLogForgotten, Unsettled};
     let is_claimed = |claim| cx.peers.unproved_claims().is_claimed_by_any_peer(claim, cx.now);
-    [DiskForgotten, Unsettled, RaftLogForgotten].into_iter().any(is_claimed)
+    // Each step asks this several times, and usually there is no claim at all.
+    !cx.peers.unproved_claims().is_empty()
+        && [DiskForgotten, Unsettled, RaftLogForgotten].into_iter().any(is_claimed)
         && !mutant!(AmnesiacTakesPart)
         && !mutant!(AccusedTakesPart)
 }

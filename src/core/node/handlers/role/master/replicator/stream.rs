@@ -60,7 +60,9 @@ impl Replicator {
         let awaited = awaited.unwrap_or_default().max(self.start_seq);
         let end_of = |seq| shelf.end_of(seq);
         let follower = self.followers.get_mut(&id)?;
-        follower.set_window_limit(memory::window_bytes_max(id, cx));
+        if follower.durable_tip().seq < cx.file.tip().seq {
+            follower.set_window_limit(memory::window_bytes_max(id, cx));
+        }
         follower.plan_next_append(cx.file.tip(), cx.file.committed(), awaited, end_of, cx.now)
     }
 
