@@ -152,7 +152,7 @@ impl CatchUpMeter {
         let arrived_bytes = if waits_for_disk { 0 } else { beat.incoming_bytes };
         let done_bytes =
             disk.map_or(0, |disk| disk.stored_bytes).max(durable.offset) + arrived_bytes;
-        self.note_step(Step { at: now, done_bytes, goal_bytes: goal.file_bytes });
+        self.note_step(Step { at: now, done_bytes, goal_bytes: goal.file_bytes }, durable.offset);
 
         let gap_bytes = goal.file_bytes.saturating_sub(durable.offset);
         (self.observed_at, self.pace_ms) = (now, self.pace.needs_ms(gap_bytes));
@@ -180,16 +180,21 @@ impl CatchUpMeter {
         self.missing.front().map_or(0, |(_, since)| age_ms(*since, now))
     }
 
-    fn note_step(&mut self, step: Step) {
+    fn note_step(&mut self, step: Step, durable_bytes: u64) {
         if self.missing.is_empty() {
             return self.steps.clear();
         }
-        if let Some(last) = self.steps.back().filter(|last| step.done_bytes <= last.done_bytes) {
+        if let Some(last) =
+            self.steps.back().copied().filter(|last| step.done_bytes <= last.done_bytes)
+        {
             // A long transaction has arrived, and the disk takes its time. The link's rate says nothing about that.
             if step.done_bytes == last.done_bytes || step.at.since_ms(last.at) < LATE_FROM_MS {
                 return;
             }
-            self.steps.clear();
+            self.steps = VecDeque::from([Step { done_bytes: durable_bytes, ..last }]);
+            if step.done_bytes == durable_bytes {
+                return;
+            }
         }
         if self.delay_ms(step.at) < LATE_FROM_MS {
             self.steps.clear();
