@@ -123,13 +123,17 @@ impl World {
     fn least_catch_up_us(&self, node: usize) -> u64 {
         let gap_bytes = self.ledger.bytes_lacking(node, self.committed_seq()).unwrap_or(0);
         let write = self.running_write(node);
+        let link_rate = self.link_rate((self.last_master(), node));
+        // No node can measure a disk to which a slow link brings nothing to write.
+        let is_disk_unseen =
+            self.unwritten_bytes(node) == 0 && link_rate < self.usual_speeds().line;
         let disk_us = match gap_bytes {
             0 => 0,
+            _ if is_disk_unseen => 0,
             _ => write.left_us + us(gap_bytes.saturating_sub(write.bytes), self.disk_rate(node)),
         };
         // Most pieces of one commit may have arrived.
         let arrived_bytes = self.unwritten_bytes(node) + self.load().commit_bytes_max();
-        let link_rate = self.link_rate((self.last_master(), node));
         disk_us.max(us(gap_bytes.saturating_sub(arrived_bytes), link_rate))
     }
 
