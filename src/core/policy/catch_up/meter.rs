@@ -12,8 +12,9 @@ use super::{CURRENT_AGAIN_MS_MAX, CURRENT_MS_MAX, READY_GRACE_MS};
 use crate::types::Now;
 
 const LATE_FROM_MS: u64 = 500;
-/// A current node stays so until it has lacked a transaction for this long, whatever its rate seems to be.
-const BEHIND_FROM_MS: u64 = 2000;
+/// A current node stays so until it has lacked a transaction for this long, whatever its rate seems to be. With the
+/// heartbeats that bring the news to it and from it, that makes the stated 2 s.
+const BEHIND_FROM_MS: u64 = 1750;
 /// A node that has not seen the master's file for this long must show again that it is current.
 const UNSEEN_MS_MAX: u64 = 2000;
 /// A rate is measured over at least this time, and over little more than `RATE_WINDOW_MS`.

@@ -160,11 +160,11 @@ fn the_time_for_one_long_transaction_follows_from_its_parts_also_during_an_elect
 }
 
 #[test]
-fn a_disk_that_is_late_with_the_first_part_of_a_long_transaction_is_behind_after_two_seconds() {
+fn a_disk_that_is_late_with_the_first_part_of_a_long_transaction_is_behind_within_two_seconds() {
     let mut slave = Slave { stored_bytes: Some(0), ..Slave::current() };
     slave.master_bytes = 24 * MIB;
     let values = slave.run(8000, 0, 0);
-    assert_eq!(first_ms(&values, |value| !value.is_current()), Some(2050));
+    assert_eq!(first_ms(&values, |value| !value.is_current()), Some(1800));
     assert_eq!(values.last().unwrap().backlog().unwrap().text(), "24.0 MiB, about 48 s");
 }
 
