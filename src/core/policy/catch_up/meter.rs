@@ -17,8 +17,9 @@ const LATE_FROM_MS: u64 = 500;
 const BEHIND_FROM_MS: u64 = 1750;
 /// A node that has not seen the master's file for this long must show again that it is current.
 const UNSEEN_MS_MAX: u64 = 2000;
-/// A rate is measured over at least this time, and over little more than `RATE_WINDOW_MS`.
-const RATE_SPAN_MS_MIN: u64 = 1000;
+/// A rate is measured over at least this time, and over little more than `RATE_WINDOW_MS`. One batch of a
+/// slow disk takes about a second, and must be enough.
+const RATE_SPAN_MS_MIN: u64 = 600;
 const RATE_WINDOW_MS: u64 = 5000;
 /// So many observations in a row change the slow part.
 const SLOW_PART_VOTES: i8 = 20;
