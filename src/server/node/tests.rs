@@ -2,8 +2,9 @@
 //! performs simple requests.
 
 use std::io::{ErrorKind, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -271,10 +272,19 @@ fn me(node: u64) -> OwnIdentity {
     }
 }
 
+/// A loopback address that no other test uses, also in another process. A port is free only until its node binds it,
+/// and on 127.0.0.1 any listener or outgoing connection could take it meanwhile.
+fn own_loopback_address() -> Ipv4Addr {
+    static CLUSTERS: AtomicU8 = AtomicU8::new(2);
+    let [.., high, low] = std::process::id().to_be_bytes();
+    Ipv4Addr::new(127, high, low, CLUSTERS.fetch_add(1, Ordering::Relaxed))
+}
+
 /// Configurations of a cluster on free ports.
 fn configs(count: usize) -> Vec<Config> {
+    let host = own_loopback_address();
     let sockets: Vec<TcpListener> =
-        (0..3 * count).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
+        (0..3 * count).map(|_| TcpListener::bind((host, 0)).unwrap()).collect();
     let address = |at: usize| sockets[at].local_addr().unwrap().to_string();
     let member = |n: usize| RawMember {
         id: n as u64 + 1,
