@@ -530,6 +530,16 @@ mutants! {
     HeartbeatUnclamped: "the numbers of a heartbeat are limited where it arrives", "packmaster 0.8.0";
     WholeHistoryRepeated: "a disk that is not admitted is told only the newest history", "packmaster 0.8.0";
     StopOutlivesDisk: "a member that runs on another disk is not shown as stopped", "packmaster 0.8.0";
+    // Packs that meet restarts and slow nodes.
+    FinishedBaseBuiltAgain: "a restarted node uses the base that it has finished", "packmaster 0.8.0";
+    UnownedFileStays: "a file of an unfinished generation stays only for its owner", "packmaster 0.8.0";
+    ReadinessOutlivesProcess: "a node is ready for a switch only while its heartbeats say so", "packmaster 0.8.0";
+    SwitchDoesNotWait: "the election of a switch waits for a majority that is ready", "packmaster 0.8.0";
+    AwaitedRebaseThrottled: "a rebase that commits wait for has no rate and no low priority", "packmaster 0.8.0";
+    LowRateMultiplies: "pack.rate does not hold back the work on what clients add", "packmaster 0.8.0";
+    MarkRepeatsInVain: "a mark is extended only when the commits that it has seen are committed", "packmaster 0.8.0";
+    GarbageReplayed: "a rebase fetches the base if the missing tails are longer", "packmaster 0.8.0";
+    PacksStarveMembers: "a change of the members waits for one pack at most", "packmaster 0.8.0";
 }
 
 #[cfg(debug_assertions)]

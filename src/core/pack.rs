@@ -49,6 +49,7 @@ pub use build::{BuildBaseJob, RestoreBuildParams};
 use bytes::Bytes;
 pub use mark::{MarkJob, MarkResult};
 pub(crate) use pace::Chase;
+use pace::FREE_GAIN_FACTOR;
 pub use pace::JobRateLimiter;
 pub(crate) use rechain::{RECHAIN_IO_FACTOR, RechainPass};
 use roaring::RoaringTreemap;
@@ -328,14 +329,16 @@ impl Job {
         }
     }
 
-    /// The part of `moved` that counts against the rate. A job that chases the clients may also move what they add.
+    /// The part of `moved` that counts against the rate. What clients add meanwhile allows a job more (`pace`).
     #[doc(hidden)]
     pub fn paced_bytes(&self) -> u64 {
         match self {
             _ if mutant!(ChaseKeepsToRate) => self.moved(),
             Job::Mark(mark) => mark.paced_bytes(),
             Job::Build(build) => build.paced_bytes(),
-            Job::Index(indexing) => indexing.gained_bytes(),
+            Job::Index(indexing) => {
+                indexing.moved().saturating_sub((1 + FREE_GAIN_FACTOR) * indexing.added_bytes())
+            }
             _ => self.moved(),
         }
     }

@@ -13,6 +13,7 @@ pub mod keep;
 pub(crate) mod leftovers;
 pub mod links;
 pub mod low_space;
+pub(crate) mod pack_ready;
 pub mod pack_room;
 pub mod pack_start;
 pub mod patience;

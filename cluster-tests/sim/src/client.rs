@@ -15,6 +15,7 @@ mod computed;
 mod orders;
 mod plans;
 mod rows;
+mod tree;
 
 use computed::NO_STATE;
 pub use orders::{Order, Pace};
@@ -132,6 +133,8 @@ pub struct Client {
     pub only_reads: bool,
     /// The client changes one of these rows after the other, at random.
     pub only_rows: Vec<usize>,
+    /// The client changes the `tree`, and nothing else.
+    pub works_on_tree: bool,
     /// The plans given by a story. Such a client does nothing else, and stays connected in between.
     directed: Option<VecDeque<Plan>>,
     /// The client finishes its current plan and then leaves.
@@ -199,6 +202,7 @@ impl Client {
             only_counter: None,
             only_reads: false,
             only_rows: Vec::new(),
+            works_on_tree: false,
             directed: None,
             quiet: false,
             committed_before: 0,
@@ -677,6 +681,7 @@ impl Client {
                 self.writes.extend(heap.map(|oid| (*oid, object())));
                 let filler = match self.writes.len() > before {
                     true => HEAP_BYTES - SHORTEST,
+                    false if self.works_on_tree => 0,
                     false if rng.chance(150) => rng.index(FILLER_BYTES_MAX),
                     false => rng.index(40),
                 };

@@ -180,6 +180,11 @@ impl DiskState {
         &self.durable_names
     }
 
+    /// The names of all files, durable or not.
+    pub fn names(&self) -> impl Iterator<Item = &String> {
+        self.names.keys()
+    }
+
     /// Whether a file has this name now, durably or not.
     pub fn has_name(&self, name: &str) -> bool {
         self.names.contains_key(name)

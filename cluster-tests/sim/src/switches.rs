@@ -35,6 +35,7 @@ pub struct Switches {
     pub archives: Option<bool>,
     pub slowdowns: Option<Vec<Slowdown>>,
     pub outages: Option<Vec<Outage>>,
+    pub restarts: Option<Vec<Restart>>,
 }
 
 /// The members of the cluster.
@@ -92,6 +93,15 @@ pub struct Outage {
     pub during_us: Range<u64>,
 }
 
+/// A process that ends when it first reports this phase of a pack, and starts again.
+#[derive(Clone, Copy, Debug)]
+pub struct Restart {
+    pub place: Place,
+    pub phase: &'static str,
+    pub ending: Ending,
+    pub down_us: u64,
+}
+
 /// The course of a busy world, once its switches are drawn.
 #[derive(Clone, Debug, Default)]
 pub struct Course {
@@ -101,6 +111,7 @@ pub struct Course {
     pub work_begins_us: u64,
     pub slowdowns: Vec<Slowdown>,
     pub outages: Vec<Outage>,
+    pub restarts: Vec<Restart>,
 }
 
 impl Slowdown {
@@ -127,6 +138,19 @@ impl Outage {
     fn draw(places: &[Place], rng: &mut Rng) -> Outage {
         let ending = pick(&[Ending::Kill, Ending::Kill, Ending::PowerFailure, Ending::Stop], rng);
         Outage { place: pick(places, rng), ending, during_us: draw_period(30, &[1, 10, 25], rng) }
+    }
+}
+
+impl Restart {
+    fn draw(rng: &mut Rng) -> Restart {
+        let place = pick(&[Place::Master, Place::Slave(0), Place::Slave(0), Place::Slave(1)], rng);
+        let first = if place == Place::Master { "mark" } else { "wait" };
+        Restart {
+            place,
+            phase: pick(&[first, "build", "verify", "rechain", "ready", "ready"], rng),
+            ending: pick(&[Ending::Kill, Ending::PowerFailure, Ending::Stop], rng),
+            down_us: pick(&[SECOND_US / 10, SECOND_US, 15 * SECOND_US], rng),
+        }
     }
 }
 
@@ -166,7 +190,14 @@ impl Switches {
             archives: Some(false),
             slowdowns: Some(Vec::new()),
             outages: Some(Vec::new()),
+            restarts: Some(Vec::new()),
         }
+    }
+
+    /// A pack on three nodes, with a restart that the seed draws.
+    pub fn pack_with_restart(seed: u64) -> Switches {
+        let restarts = Some(vec![Restart::draw(&mut Rng::new(seed))]);
+        Switches { work: Some(BusyWork::Pack), restarts, ..Switches::plain() }
     }
 
     /// An archive, and a slave whose disk or link is slower than the clients for a while. Either slave may be the
@@ -202,9 +233,12 @@ impl Switches {
         let slowdowns = Vec::from_iter(slowdowns);
         let outages = (0..pick(&[0, 0, 1, 1, 2, 3], rng)).map(|_| Outage::draw(&places, rng));
         let outages = Vec::from_iter(outages);
+        let work_begins_us = rng.below(15 * SECOND_US);
+        let restarts = Vec::from_iter((0..pick(&[0, 1, 1, 2], rng)).map(|_| Restart::draw(rng)));
         let course = Course {
             commit_bytes: Some(self.commit_bytes.unwrap_or(commit_bytes)),
-            work_begins_us: rng.below(15 * SECOND_US),
+            work_begins_us,
+            restarts: self.restarts.clone().unwrap_or(restarts),
             slowdowns: self.slowdowns.clone().unwrap_or(slowdowns),
             outages: self.outages.clone().unwrap_or(outages),
         };

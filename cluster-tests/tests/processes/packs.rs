@@ -10,4 +10,5 @@ pub mod pack_room;
 pub mod real_file_systems;
 pub mod rebase;
 pub mod reported_space;
+pub mod restarts;
 pub mod ten_packs;

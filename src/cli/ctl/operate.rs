@@ -3,6 +3,7 @@
 pub(super) mod archive_directory;
 pub(super) mod config;
 pub(super) mod drain;
+mod interruption;
 pub(super) mod pack;
 pub(super) mod pause;
 pub(super) mod promote;

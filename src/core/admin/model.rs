@@ -130,6 +130,9 @@ pub struct StatusReport {
     pub grounds: Grounds,
     /// How long each member that keeps data needs to catch up. Empty if a release before 0.9.0 has answered.
     pub catch_up: Vec<super::status::catch_up::CatchUpStatus>,
+    /// Why the pack in progress, or the next one that is due, waits. For people; `null` if nothing waits, or if the
+    /// Raft leader is of a release before 0.9.0.
+    pub pack_waits: Option<String>,
 }
 
 impl StatusReport {
@@ -151,6 +154,7 @@ impl StatusReport {
                 claims,
                 grounds,
                 catch_up: Vec::deserialize(&json["catch_up"]).unwrap_or_default(),
+                pack_waits: json["pack_waits"].as_str().map(str::to_owned),
             },
             _ => sentences::report_of_older_node(&status),
         }

@@ -96,7 +96,8 @@ pub const PROBLEM_KINDS: &[ProblemKind] = &[
     problem_kind(NODE_UNREADY_CODE, Info, lag::find_unready_slaves),
     problem_kind("commit_too_large", Info, load::find_oversized_commit),
     problem_kind("commit_limit_high", Info, load::find_high_commit_limits),
-    problem_kind("removal_waiting", Info, members::find_waiting_removals),
+    problem_kind(REMOVAL_WAITING_CODE, Info, members::find_waiting_removals),
+    problem_kind(JOIN_WAITING_CODE, Info, members::find_waiting_joins),
     problem_kind("proxy_silent", Info, proxies::find_silent_proxies),
     problem_kind("pack_failed", Info, load::find_failed_pack),
     problem_kind("packs_paused", Info, pauses::find_paused_packs),
@@ -138,6 +139,11 @@ pub struct Problem {
 
 /// The code of the problem that a node's syncs are slow.
 pub const DISK_SLOW_CODE: &str = "disk_slow";
+
+/// The codes of the problems that say why the change of a member waits.
+pub const REMOVAL_WAITING_CODE: &str = "removal_waiting";
+/// See [`REMOVAL_WAITING_CODE`].
+pub const JOIN_WAITING_CODE: &str = "join_waiting";
 
 /// How urgent a problem is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

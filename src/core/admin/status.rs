@@ -39,6 +39,7 @@ use crate::control::Role;
 use crate::policy::catch_up::CatchUp;
 use crate::policy::disk_space;
 use crate::policy::eligible::undrained;
+use crate::policy::pack_ready::confirms_readiness;
 use crate::storage::task::disputed_base_name;
 use crate::types::{Generation, NodeId};
 
@@ -117,11 +118,12 @@ pub(crate) fn report_with_configured_members(view: &ClusterView) -> StatusReport
         claims,
         grounds,
         catch_up,
+        pack_waits: view.leaders_report().and_then(|report| non_empty(&report.pack_waits)),
     }
 }
 
 fn promote_status(view: &ClusterView) -> Option<PromoteStatus> {
-    let report = view.fresh_beat(view.raft_leader?)?.report().promote.as_ref()?;
+    let report = view.leaders_report()?.promote.as_ref()?;
     Some(PromoteStatus {
         id: report.id,
         node: view.name(NodeId(report.target)),
@@ -501,9 +503,8 @@ fn pack_status(view: &ClusterView, pack: &PackState) -> PackStatus {
     let master = view.state.mastership.as_ref().map(|elect| elect.master);
     let is_switching =
         view.state.fencing.as_ref().is_some_and(|fence| fence.pack == pack.id && pack.id != 0);
-    let master_ready = master.is_some_and(|master| pack.ready.contains(&master));
-    let is_built =
-        !pack.base_hash.is_empty() && pack.ready.len() >= view.majority() && master_ready;
+    let ready = Vec::from_iter(pack.ready.iter().copied().filter(|id| is_ready(view, pack, *id)));
+    let is_built = ready.len() >= view.majority() && master.is_some_and(|id| ready.contains(&id));
     let phase = match pack.seal {
         None => "mark",
         Some(_) if is_switching || is_built => "switch",
@@ -524,12 +525,17 @@ fn pack_status(view: &ClusterView, pack: &PackState) -> PackStatus {
     }
 }
 
+fn is_ready(view: &ClusterView, pack: &PackState, id: u64) -> bool {
+    let confirms = |beat| confirms_readiness(beat, pack.id, &pack.base_hash);
+    pack.ready.contains(&id) && view.fresh_beat(NodeId(id)).is_some_and(confirms)
+}
+
 fn node_pack_progress(view: &ClusterView, pack: &PackState, member: &Member) -> NodePackProgress {
     let id = NodeId(member.id);
     let beat = view.fresh_beat(id);
     let report = beat.and_then(|beat| beat.pack.as_ref()).filter(|report| report.pack == pack.id);
     let (phase, permille) = match report {
-        _ if pack.ready.contains(&member.id) => ("ready", 1000),
+        _ if is_ready(view, pack, member.id) => ("ready", 1000),
         Some(progress) => (progress.phase.as_str(), progress.permille),
         None if beat.is_none() => ("unknown", 0),
         None => ("waiting", 0),
@@ -539,7 +545,9 @@ fn node_pack_progress(view: &ClusterView, pack: &PackState, member: &Member) -> 
     let (done_bytes, total) =
         report.map_or((0, 0), |progress| (progress.done_bytes, progress.total_bytes));
     let bytes_per_s = report.map_or(0, |progress| progress.bytes_per_s);
-    let tenths_left = total.saturating_sub(done_bytes).saturating_mul(10).checked_div(bytes_per_s);
+    let net_bytes_per_s = bytes_per_s.saturating_sub(report.map_or(0, |it| it.added_bytes_per_s));
+    let tenths_left =
+        total.saturating_sub(done_bytes).saturating_mul(10).checked_div(net_bytes_per_s);
     let seconds_left = tenths_left.map(|tenths| tenths as f64 / 10.0);
     NodePackProgress {
         name: member.name.clone(),

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use packmaster_proto::control::proxy_trouble::Cause;
 use packmaster_proto::control::{
-    Beat, CertificateReport, ControlState, Disbelief, Elect, Imported, Member, OddityKind,
+    Beat, CertificateReport, ControlState, Disbelief, Elect, Imported, Member, NodeReport,
+    OddityKind,
 };
 
 use super::model::NodeAnomalyStatus;
@@ -324,6 +325,11 @@ impl ClusterView {
     pub(super) fn fresh_beats(&self) -> impl Iterator<Item = (&Member, &Beat)> {
         let members = self.state.members.iter();
         members.filter_map(|member| Some((member, self.fresh_beat(NodeId(member.id))?)))
+    }
+
+    /// The report of the Raft leader, which says why it waits. None unless that node answers.
+    pub(super) fn leaders_report(&self) -> Option<&NodeReport> {
+        self.fresh_beat(self.raft_leader?).map(Beat::report)
     }
 
     /// The file that the answering node has imported at its start, if it did.

@@ -211,6 +211,11 @@ impl Pack {
         Some(BuiltBase { base_hash: self.base_hash?, block_root, base_len })
     }
 
+    /// The agreed base, if this node has reported that it has built it.
+    pub(crate) fn agreed_base_of(&self, node: NodeId) -> Option<BuiltBase> {
+        self.agreed_base().filter(|agreed| self.built_bases.get(&node) == Some(agreed))
+    }
+
     pub(super) fn set_agreed_base(&mut self, base: BuiltBase, wall_us: u64) {
         self.base_hash = Some(base.base_hash);
         self.base_len = base.base_len;

@@ -9,7 +9,7 @@ mod invariants;
 use std::collections::BTreeMap;
 
 use packmaster_proto::control::command::Kind;
-use packmaster_proto::control::{Beat, FenceCommand, Opened, PromoteProgress, Reason};
+use packmaster_proto::control::{Beat, FenceCommand, NodeReport, Opened, PromoteProgress, Reason};
 use serde::{Deserialize, Serialize};
 
 use super::archiver::ArchiverChoice;
@@ -18,7 +18,8 @@ use super::health::FailureVotes;
 use super::hold_down::ElectionRateLimiter;
 use super::maintenance::MaintenanceTimers;
 pub use super::maintenance::check_successor_for_drain;
-use super::packs::{self, PackScheduler};
+use super::members::MemberWaits;
+use super::packs::{PackScheduler, switch};
 pub use super::progress::PromoteRequest;
 use super::progress::{OpeningProgress, PendingPromotion, PromoteStep};
 pub use super::promote::may_promote;
@@ -90,6 +91,7 @@ pub struct Controller {
     /// Since when clients have been waiting for a master.
     pub(super) outage_start: Option<Now>,
     pub(super) pack_scheduler: PackScheduler,
+    pub(super) member_waits: MemberWaits,
     pub(super) maintenance_timers: MaintenanceTimers,
     pub(super) stall_failover: StallFailoverState,
     pub(super) slow_master_obstacle: Option<HandoverObstacle>,
@@ -129,6 +131,12 @@ impl Controller {
         self.slow_master_obstacle
     }
 
+    /// Adds why packs and changes of the members wait to this leader's report.
+    pub(crate) fn report_waits(&self, report: &mut NodeReport) {
+        self.pack_scheduler.fill_node_report(report);
+        self.member_waits.fill_node_report(report);
+    }
+
     pub(super) fn is_promote_waiting(&self) -> bool {
         self.pending_promotion.as_ref().is_some_and(PendingPromotion::is_waiting)
     }
@@ -142,6 +150,8 @@ impl Controller {
     pub fn decide_next_actions(&mut self, view: &ControllerView<'_>) -> Vec<ControllerAction> {
         let mut out = Vec::new();
         self.slow_master_obstacle = None;
+        self.pack_scheduler.forget_waits();
+        self.member_waits.observe(view);
         if view.state.pending_election().is_none() {
             self.election_blocked_reason = None;
         }
@@ -284,14 +294,15 @@ impl Controller {
         if waited_ms < limit_ms && fence.target.filter(is_promoted).iter().any(is_expected) {
             return;
         }
-        if waited_ms < limit_ms
-            && packs::builders_needed_for_switch(view, fence).iter().any(is_expected)
-        {
-            return;
-        }
         let is_final = !is_any_awaited || waited_ms >= limit_ms;
         let verdict = election::decide_election(view.state, fence, &reports, is_final);
         if !left_out.is_empty() && !matches!(verdict, ElectionOutcome::Elect(_)) {
+            return;
+        }
+        if let ElectionOutcome::Elect(elect) = &verdict
+            && waited_ms < limit_ms
+            && switch::voters_that_may_save_pack(view, fence, elect).iter().any(is_expected)
+        {
             return;
         }
         self.election_blocked_reason = match &verdict {

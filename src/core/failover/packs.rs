@@ -1,31 +1,25 @@
-//! The Raft leader's part in packs: when an automatic pack begins, which node builds next, when the new generation can
-//! be elected, and when a pack is hopeless.
-//!
-//! An automatic pack is one that an administrator could have asked for as well. So a wrong wall clock causes at worst
-//! one pack too many or too few. The leader measures the time between packs with its monotonic clock, starting when it
-//! first saw that the last pack had ended. The wall clock only says how much earlier than that the pack may have
-//! ended.
-//!
-//! A pack is also the way out if no node can repair damage that holds only garbage. Until that pack has ended there are
-//! no backups, and no node catches up. So it waits neither for the allowed pack hours nor for a second copy.
+//! The Raft leader's part in packs: which node builds next, and when a pack is hopeless. `next` decides when a pack
+//! begins by itself, and `switch` when its generation is elected. Both return a `PackWait` if they wait, which the
+//! leader reports to the status.
 
 mod low_space;
+mod next;
 mod pause;
+pub(super) mod switch;
+mod wait;
 
 use std::collections::BTreeMap;
 
 use packmaster_proto::control::command::Kind;
-use packmaster_proto::control::{DamageContent, PackCancel, PackProgress, PackStart, Reason};
+use packmaster_proto::control::{NodeReport, PackCancel, PackProgress};
 use serde::{Deserialize, Serialize};
 
+use self::switch::is_ready;
+use self::wait::PackWait;
 use super::controller::{Controller, ControllerAction, ControllerView, member_name};
-use crate::control::{
-    AUTOMATIC, LastPackEnd, Pack, PackObstacle, PendingElection, Requester, Settings, State,
-};
-use crate::delays::{BUILDER_PATIENCE_MS, PACK_TURN_AGAIN_MS, RetryTimer};
-use crate::policy::disk_space;
+use crate::control::{AUTOMATIC, LastPackEnd, Pack, PackObstacle, Settings, State};
+use crate::delays::{PACK_TURN_AGAIN_MS, RetryTimer};
 use crate::policy::failed_packs::FailedPacks;
-use crate::policy::pack_start::{self, Purpose, Start};
 use crate::replication::quorum::majority;
 use crate::types::{NodeId, Now, PackId};
 
@@ -36,7 +30,9 @@ pub(super) struct PackScheduler {
     /// The end of the last pack, and when this leader first saw it.
     last_pack_end: Option<(LastPackEnd, Now)>,
     pub(super) pause: pause::PackPause,
-    last_reported_obstacle: String,
+    /// The text of the `PackWait` that the last decision has met.
+    wait_text: Option<String>,
+    last_logged_obstacle: String,
     /// Since when there has been damage that a pack would remove.
     removable_damage_since: Option<Now>,
 }
@@ -66,6 +62,21 @@ struct NodeBuildProgress {
 }
 
 impl PackScheduler {
+    /// A new decision begins.
+    pub(super) fn forget_waits(&mut self) {
+        self.wait_text = None;
+        self.pause.forget_delay();
+    }
+
+    pub(super) fn fill_node_report(&self, report: &mut NodeReport) {
+        report.pack_waits = self.wait_text.clone().unwrap_or_default();
+        report.pack_pause = self.pause.last_delay();
+    }
+
+    fn note_wait(&mut self, wait: &PackWait) {
+        self.wait_text = Some(wait.to_string());
+    }
+
     pub(super) fn check_invariants(&self, state: &State) {
         let schedule = &self.active_pack;
         // A schedule of an earlier pack is dropped before it is used.
@@ -84,22 +95,6 @@ impl PackScheduler {
 }
 
 impl ActivePackSchedule {
-    /// The node that becomes master of the new generation instead of the present master, if the setting asks for a
-    /// handover or the master cannot build. None if a handover was tried for too long.
-    fn successor_of_master(&self, view: &ControllerView<'_>, pack: &Pack) -> Option<NodeId> {
-        let tried_ms = self.handover_started_at.map_or(0, |since| view.now.since_ms(since));
-        let (master, _) = view.state.master()?;
-        let hands_over = Settings::of(view.state).hand_over || has_wrong_base(view, pack, master);
-        if tried_ms >= 3 * view.straggler_ms() {
-            return None;
-        }
-        let stays = view.state.maintenance().is_paused(master);
-        view.best_in_sync(master, |id| {
-            hands_over && pack.ready.contains(&id) && view.is_free_of_maintenance(id) && !stays
-        })
-        .or_else(|| low_space::successor_of_master_without_room(view, pack))
-    }
-
     fn update_build_progress(&mut self, view: &ControllerView<'_>, pack: &Pack) {
         for (node, turn) in &mut self.build_progress_by_node {
             let at = build_phase_and_bytes(view, pack, *node);
@@ -121,25 +116,6 @@ impl ActivePackSchedule {
             phase_and_done_bytes: build_phase_and_bytes(view, pack, node),
             last_progress_time: view.now,
         })
-    }
-
-    /// Whether the election would have to wait, with commits stopped, for nodes that were ready and have fallen behind.
-    fn are_needed_nodes_behind(
-        &mut self,
-        view: &ControllerView<'_>,
-        pack: &Pack,
-        target: NodeId,
-    ) -> bool {
-        let mut ready = view.state.voters();
-        let needed = majority(ready.len());
-        ready.retain(|id| pack.ready.contains(id));
-        ready.retain(|id| {
-            self.watch_progress(view, pack, *id);
-            !(is_rechaining(view, pack, *id)
-                && view.is_alive(*id)
-                && self.makes_progress(view, *id))
-        });
-        ready.len() < needed || !ready.contains(&target)
     }
 
     /// Whether the node has made progress within `straggler_ms`. Also true if it has not had its turn yet.
@@ -167,28 +143,20 @@ impl Controller {
             scheduler.active_pack = ActivePackSchedule { pack_id, ..ActivePackSchedule::default() };
         }
         let since = scheduler.removable_damage_since.unwrap_or(view.now);
-        scheduler.removable_damage_since = would_pack_remove_damage(view).then_some(since);
-        let Some(pack) = view.state.pack() else {
-            if self.start_pack_if_space_is_low(view, out) {
-                return;
-            }
-            match view.state.pack_again() {
-                Some(again) => self.restart_interrupted_pack(view, &again.asked_by, out),
-                None => self.automatic_pack(view, out),
-            }
-            return;
-        };
+        scheduler.removable_damage_since = next::would_pack_remove_damage(view).then_some(since);
+        let Some(pack) = view.state.pack() else { return self.start_pack_if_due(view, out) };
         self.pack_scheduler.active_pack.update_build_progress(view, pack);
-        if pack.mark_result.is_none()
-            || self.cancel_hopeless_pack(view, pack, out)
-            || self.fence_for_switch_if_ready(view, pack, out)
+        if pack.mark_result.is_none() {
+            let (master, _) = view.state.master().expect("a master is open");
+            if reported_progress(view, pack, master).is_some_and(|it| it.awaits_commit) {
+                self.pack_scheduler.note_wait(&PackWait::Commit);
+            }
+        } else if !self.cancel_hopeless_pack(view, pack, out)
+            && !self.switch_if_due(view, pack, out)
         {
-            return;
+            self.schedule_base_builds(view, pack, out);
         }
-        self.schedule_base_builds(view, pack, out);
     }
-
-    // ---- a pack in progress ----
 
     /// Cancels a pack that cannot succeed. Returns true if it did.
     fn cancel_hopeless_pack(
@@ -215,7 +183,7 @@ impl Controller {
     fn why_no_builder_is_left(&mut self, view: &ControllerView<'_>, pack: &Pack) -> Option<String> {
         let voters = view.state.voters();
         let (ready, others): (Vec<NodeId>, Vec<NodeId>) =
-            voters.iter().partition(|id| pack.ready.contains(id));
+            voters.iter().partition(|id| is_ready(view, pack, **id));
         let is_quarantined =
             |id: NodeId| view.heartbeat(id).is_some_and(|beat| beat.quarantined.is_some());
         let can_build = |id: &NodeId| still_has_to_build(view, pack, *id) && !is_quarantined(*id);
@@ -230,7 +198,8 @@ impl Controller {
             return None;
         }
         if is_base_lost {
-            let names = Vec::from_iter(ready.iter().map(|id| member_name(view, *id))).join(", ");
+            let names =
+                Vec::from_iter(pack.ready.iter().map(|id| member_name(view, *id))).join(", ");
             return Some(format!(
                 "the nodes that had built the restored file ({names}) stopped before the others had fetched it"
             ));
@@ -265,74 +234,6 @@ impl Controller {
             let who = member_name(view, master);
             format!("{who} is master and built another base than the others, and no node can take over from it")
         })
-    }
-
-    /// Starts the election of the new generation when a majority is ready, the master is ready or can hand over, and
-    /// the slow nodes had their time. A node that still gains on the clients is waited for. Returns true if the
-    /// election is due, even if it still waits for the end of a pause or for the handover.
-    fn fence_for_switch_if_ready(
-        &mut self,
-        view: &ControllerView<'_>,
-        pack: &Pack,
-        out: &mut Vec<ControllerAction>,
-    ) -> bool {
-        let (master, _) = view.state.master().expect("a master is open");
-        let voters = view.state.voters();
-        let is_ready = |id: &NodeId| pack.ready.contains(id);
-        let ready = voters.iter().filter(|id| is_ready(id)).count();
-        if ready < majority(voters.len()) {
-            // A majority may have been ready earlier, with a base that two other nodes have outvoted since.
-            self.pack_scheduler.active_pack.majority_ready_since = None;
-            return false;
-        }
-        let since = *self.pack_scheduler.active_pack.majority_ready_since.get_or_insert(view.now);
-        let waited_ms = view.now.since_ms(since);
-        let running = &mut self.pack_scheduler.active_pack;
-        let transfer_target =
-            if is_ready(&master) { None } else { running.successor_of_master(view, pack) };
-        if transfer_target.is_none() && !is_ready(&master) {
-            return false;
-        }
-        let is_done = |id: &NodeId| {
-            is_ready(id)
-                || pack.is_outvoted(*id)
-                || why_build_failed(view, pack, *id).is_some()
-                || !view.is_alive(*id)
-                || is_outrun(view, *id)
-                || (transfer_target.is_some() && *id == master)
-        };
-        let late: Vec<NodeId> = voters.iter().copied().filter(|id| !is_done(id)).collect();
-        let makes_progress = late.iter().any(|id| running.makes_progress(view, *id));
-        let patience_ms = if makes_progress { BUILDER_PATIENCE_MS } else { view.straggler_ms() };
-        if !late.is_empty() && waited_ms < patience_ms {
-            return false;
-        }
-        if view.state.paused() {
-            return true;
-        }
-        if running.are_needed_nodes_behind(view, pack, transfer_target.unwrap_or(master)) {
-            return false;
-        }
-        if let Some(target) = transfer_target {
-            let is_drained = reported_progress(view, pack, master).is_some()
-                && view.heartbeat(master).is_some_and(|beat| beat.drained_for == target.0);
-            if !is_drained {
-                running.handover_started_at.get_or_insert(view.now);
-                if running.hold_order_resend_timer.take_if_due(PACK_TURN_AGAIN_MS, view.now) {
-                    out.push(pack_turn(pack, master, Some(target)));
-                }
-                return true;
-            }
-        }
-        let generation = pack.generation;
-        let mut why = format!("{ready} of {} nodes have generation {generation}", voters.len());
-        if let Some(target) = transfer_target {
-            let old_master = member_name(view, master);
-            why += &format!("; {old_master} hands over to {}", member_name(view, target));
-        }
-        let target = transfer_target.unwrap_or(master);
-        self.start_election(view, Reason::GenerationSwitch, Some(target), AUTOMATIC, &why, out);
-        true
     }
 
     /// Lets as many slaves build at the same time as the setting allows, and the master when no other slave makes
@@ -372,7 +273,7 @@ impl Controller {
     }
 
     /// Tells the node to build. Returns whether the next node must wait for it. That ends when it only re-chains, since
-    /// each wait lengthens what all later nodes must re-chain, and when it makes no progress or cannot gain.
+    /// each wait lengthens what all later nodes must re-chain, and when it makes no progress or falls behind.
     fn order_node_to_build(
         &mut self,
         view: &ControllerView<'_>,
@@ -388,161 +289,10 @@ impl Controller {
             && !is_rechaining(view, pack, node)
             && !is_outrun(view, node)
     }
-
-    // ---- the next pack ----
-
-    /// Restarts a pack that an election cancelled. An automatic pack restarts only within the allowed pack hours.
-    fn restart_interrupted_pack(
-        &mut self,
-        view: &ControllerView<'_>,
-        asked_by: &str,
-        out: &mut Vec<ControllerAction>,
-    ) {
-        let hours = Settings::of(view.state).hours;
-        let is_automatic = matches!(Requester::of(asked_by), Requester::Cluster(_));
-        let out_of_hours = is_automatic && !hours.contains_time(view.now.wall_us);
-        let out_of_hours = out_of_hours && !self.needs_pack_to_remove_damage(view);
-        if self.is_master_open_long_enough(view)
-            && !out_of_hours
-            && !(FailedPacks::of(view.state).is_last_a_handover
-                && self.pack_scheduler.pause.delays_work_for_space(view))
-            && let Ok(start) = view.pack_facts().check_start(Purpose::Pack)
-        {
-            self.start_pack(view, start, asked_by.to_owned(), out);
-        }
-    }
-
-    /// Begins an automatic pack if one is due, or reports once what prevents it.
-    fn automatic_pack(&mut self, view: &ControllerView<'_>, out: &mut Vec<ControllerAction>) {
-        let settings = Settings::of(view.state);
-        let Some(cause) = self.automatic_pack_cause(view, &settings) else {
-            self.pack_scheduler.last_reported_obstacle.clear();
-            return;
-        };
-        // Obstacles that go away by themselves are not reported.
-        let now = view.now.wall_us;
-        let is_in_hours =
-            settings.hours.contains_time(now) || self.needs_pack_to_remove_damage(view);
-        let is_rested = self.is_pause_between_packs_over(view);
-        if !self.is_master_open_long_enough(view) || !is_in_hours || !is_rested {
-            return;
-        }
-        match view.pack_facts().check_start(Purpose::Pack).map_err(|why| why.to_string()) {
-            Ok(start) => {
-                self.start_pack(view, start, Requester::Cluster(Some(&cause)).to_string(), out)
-            }
-            Err(why) if self.pack_scheduler.last_reported_obstacle != why => {
-                self.pack_scheduler.last_reported_obstacle.clone_from(&why);
-                out.push(ControllerAction::PackWaits { why_due: cause, why_blocked: why });
-            }
-            Err(_) => {}
-        }
-    }
-
-    /// The reason why an automatic pack is due now, according to the master's heartbeat.
-    fn automatic_pack_cause(
-        &self,
-        view: &ControllerView<'_>,
-        settings: &Settings,
-    ) -> Option<String> {
-        if self.needs_pack_to_remove_damage(view) {
-            return Some("damaged garbage that no node can repair".to_owned());
-        }
-        let (master, _) = view.state.master()?;
-        let beat = view.heartbeat(master)?;
-        let share = disk_space::garbage_percent(beat.file_bytes, beat.garbage_bytes);
-        if settings.garbage_share != 0 && share >= settings.garbage_share {
-            return Some(format!("garbage share {share} % >= {} %", settings.garbage_share));
-        }
-        let tail = beat.tail_bytes;
-        let most = settings.pack_bytes;
-        (most != 0 && tail >= most).then(|| format!("{tail} bytes since the last pack >= {most}"))
-    }
-
-    /// Whether a pack is needed to remove damage. A node that has just returned gets a short time to repair it instead.
-    fn needs_pack_to_remove_damage(&self, view: &ControllerView<'_>) -> bool {
-        let since = self.pack_scheduler.removable_damage_since;
-        since.is_some_and(|since| view.now.since_ms(since) >= view.timing.pack_again_ms)
-    }
-
-    fn is_master_open_long_enough(&self, view: &ControllerView<'_>) -> bool {
-        self.epoch_open_since
-            .is_some_and(|(_, since)| view.now.since_ms(since) >= view.timing.pack_again_ms)
-    }
-
-    /// The time since the end of the last pack, which is endless before the first one.
-    fn ms_since_last_pack(&self, view: &ControllerView<'_>) -> Option<u64> {
-        let (rested, seen) = self.pack_scheduler.last_pack_end?;
-        if rested.ended_wall_us == 0 {
-            return Some(u64::MAX);
-        }
-        let before_ms = seen.wall_us.saturating_sub(rested.ended_wall_us) / 1000;
-        Some(before_ms.saturating_add(view.now.since_ms(seen)))
-    }
-
-    /// Whether enough time has passed since the last pack. The pause is longer after a failed pack.
-    fn is_pause_between_packs_over(&mut self, view: &ControllerView<'_>) -> bool {
-        let Some(rested_ms) = self.ms_since_last_pack(view) else { return false };
-        let is_urgent = self.needs_pack_to_remove_damage(view);
-        let distance_ms = if is_urgent { 0 } else { Settings::of(view.state).min_distance_ms };
-        rested_ms >= distance_ms && !self.pack_scheduler.pause.delays_other_packs(view)
-    }
-
-    fn start_pack(
-        &mut self,
-        view: &ControllerView<'_>,
-        start: Start,
-        asked_by: String,
-        out: &mut Vec<ControllerAction>,
-    ) {
-        self.pack_scheduler.pause.record_try(view);
-        if let Start::AfterHandover(successors) = start {
-            self.hand_over_for_pack(view, &successors, out);
-            return;
-        }
-        let generation = view.state.generation().map_or(1, |current| current.number.next().0);
-        let after = view.state.packs_changed();
-        self.propose(view, Kind::PackStart(PackStart { generation, asked_by, after }), out);
-    }
-}
-
-/// The voters whose reports the switch needs, because another one could not build. That one's report would complete a
-/// majority without the new generation, and so cancel the pack.
-pub(super) fn builders_needed_for_switch(
-    view: &ControllerView<'_>,
-    fence: &PendingElection,
-) -> Vec<NodeId> {
-    let pack = view.state.pack().filter(|pack| pack.id == fence.switch_pack_id);
-    let has_failure = |pack: &&Pack| {
-        view.state.voters().into_iter().any(|id| why_build_failed(view, pack, id).is_some())
-    };
-    pack.filter(has_failure).map_or(Vec::new(), |pack| pack.ready.iter().copied().collect())
 }
 
 fn pack_turn(pack: &Pack, node: NodeId, transfer_target: Option<NodeId>) -> ControllerAction {
     ControllerAction::PackTurn { node, pack: pack.id, generation: pack.generation, transfer_target }
-}
-
-/// What the damaged blocks of the node's current file hold. None if it reports none.
-fn damage_of(view: &ControllerView<'_>, id: NodeId) -> Option<DamageContent> {
-    view.heartbeat(id).and_then(pack_start::damage_content)
-}
-
-fn master_damage_content(view: &ControllerView<'_>) -> Option<DamageContent> {
-    damage_of(view, view.state.master()?.0)
-}
-
-/// Whether the master has damage that holds only garbage, and a majority can build in spite of their own damage. If
-/// only other nodes are damaged, the master repairs them.
-fn would_pack_remove_damage(view: &ControllerView<'_>) -> bool {
-    if master_damage_content(view) != Some(DamageContent::Garbage) {
-        return false;
-    }
-    let voters = view.state.voters();
-    let can_build = |id: &&NodeId| {
-        view.is_alive(**id) && matches!(damage_of(view, **id), None | Some(DamageContent::Garbage))
-    };
-    voters.iter().filter(can_build).count() >= majority(voters.len())
 }
 
 /// The reason to cancel a pack whose build has failed on the master, or on so many nodes that no majority is left.
@@ -595,8 +345,7 @@ fn why_restore_is_impossible(view: &ControllerView<'_>, pack: &Pack) -> Option<S
         .then(|| format!("no node can read that state ({})", causes.join("; ")))
 }
 
-/// Whether a restore's base was built, but no node offers or builds it now. A node that has restarted still counts as
-/// ready, although it opens that base only after the switch.
+/// Whether a restore's base was built, but no node offers or builds it now.
 fn is_restored_base_lost(view: &ControllerView<'_>, pack: &Pack) -> bool {
     let has_or_builds = |report: &PackProgress| {
         !report.base_hash.is_empty() || matches!(report.phase.as_str(), "build" | "verify")
@@ -632,7 +381,7 @@ fn is_rechaining(view: &ControllerView<'_>, pack: &Pack, id: NodeId) -> bool {
     reported_progress(view, pack, id).is_some_and(|report| report.phase == "rechain")
 }
 
-/// Whether the node has reported that it cannot gain on the clients.
+/// Whether the node has reported that it cannot catch up with the clients.
 fn is_outrun(view: &ControllerView<'_>, id: NodeId) -> bool {
     view.heartbeat(id).is_some_and(|beat| beat.outrun.is_some()) && !mutant!(OutrunNodeAwaited)
 }
@@ -645,7 +394,7 @@ fn build_phase_and_bytes(view: &ControllerView<'_>, pack: &Pack, id: NodeId) -> 
 /// Whether the node can be reached and still has to build. A node that has built another base than the agreed one waits
 /// for others.
 fn still_has_to_build(view: &ControllerView<'_>, pack: &Pack, id: NodeId) -> bool {
-    let has_built = pack.ready.contains(&id) || pack.has_disputed_base(id) || pack.is_outvoted(id);
+    let has_built = is_ready(view, pack, id) || pack.has_disputed_base(id) || pack.is_outvoted(id);
     !has_built && why_build_failed(view, pack, id).is_none() && view.is_alive(id)
 }
 

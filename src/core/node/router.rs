@@ -79,7 +79,10 @@ const HANDLER_POLLS: [fn(&mut Core); 30] = [
         let waiting = space.map(|space| space.commits_waiting_for_space(&core.cx));
         core.generations.poll_old_files_and_space(waiting.unwrap_or_default(), &mut core.cx);
     },
-    |core| core.scrub.send_rate_limits_to_shell(core.generations.job_rate(&core.cx), &mut core.cx),
+    |core| {
+        let rate = core.generations.job_rate(core.has_client_waiting_for_job(), &core.cx);
+        core.scrub.send_rate_limits_to_shell(rate, &mut core.cx);
+    },
     |core| core.scrub.poll_scrub(core.generations.is_rebasing_or_fetching(), &mut core.cx),
     |core| {
         if let Some(master) = core.role.as_open_master_mut() {
@@ -345,9 +348,16 @@ impl Core {
 
     /// The jobs that commits or backups wait for. They run at normal priority, and all others at a low one.
     pub fn urgent_jobs(&self) -> Vec<u64> {
-        let mut urgent = self.generations.urgent_jobs(&self.cx);
+        let mut urgent = self.generations.urgent_jobs(self.has_client_waiting_for_job(), &self.cx);
         urgent.extend(self.repair.examination_job());
         urgent
+    }
+
+    /// Whether a client waits on this node while it rebases. Only a client that waits has a deadline.
+    fn has_client_waiting_for_job(&self) -> bool {
+        self.cx.jobs.running().next().is_some()
+            && !local_file::has_elected_file(&self.cx)
+            && self.clients.next_client_deadline_us(&self.cx).is_some()
     }
 
     /// The generation of the current file.

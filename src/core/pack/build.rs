@@ -22,11 +22,12 @@ use super::{
     RunBoth, STEP_BYTES, scale_progress,
 };
 use crate::shelf::{
-    self, DamageMap, OffsetMapLayout, OidMap, OpenedShelf, PREFIX, SlotValueGenerator, TxMeta,
+    self, DamageMap, OffsetMapLayout, OidMap, OpenedShelf, PREFIX, ShelfLoader, SlotValueGenerator,
+    TxMeta,
 };
-use crate::storage::Disk;
 use crate::storage::table_file::DataFileIdentity;
 use crate::storage::task::CURRENT;
+use crate::storage::{Disk, DiskFile};
 use crate::types::{Chain, CommitId, Generation, Oid, Seq, Tip};
 
 /// Greatest number of slots in an offset map: 16 to 32 GiB.
@@ -42,6 +43,8 @@ pub struct BuildBaseJob {
     /// Size of the blocks to hash, in bytes; None: they are not hashed.
     hash_block_bytes: Option<u64>,
     bytes_read_before_writing: u64,
+    /// The share of the work that counts against the rate.
+    paced_share: f64,
     /// False for a plain file of stock Durus.
     writes_seal: bool,
     restore_params: Option<RestoreBuildParams>,
@@ -78,6 +81,13 @@ enum BuildStage {
     Hash(Box<BaseWriter>, Box<BaseReadBack>),
     /// The only stage of a job that appends to a finished base.
     Rechain(Box<RechainPass>),
+    /// The two stages of a job that opens a finished base again.
+    Trim {
+        name: String,
+        file: Arc<dyn DiskFile>,
+        base_end: u64,
+    },
+    Reopen(Box<ShelfLoader>),
     Over,
 }
 
@@ -118,6 +128,19 @@ impl BuildBaseJob {
         BuildBaseJob::starting_with(BuildStage::Rechain(Box::new(pass)), String::new())
     }
 
+    /// Opens a base that was finished earlier, without what follows `base_end`. The outcome is `JobOutcome::Opened`.
+    pub(crate) fn reopen(name: String, file: Arc<dyn DiskFile>, base_end: u64) -> BuildBaseJob {
+        BuildBaseJob::starting_with(BuildStage::Trim { name, file, base_end }, String::new())
+    }
+
+    /// Lets the rate apply only to the share of the file that was there at P, so that what clients have added during
+    /// the mark does not prolong the build.
+    pub(crate) fn paced_up_to(self, p_offset: u64, f_offset: u64) -> BuildBaseJob {
+        let is_extended = p_offset < f_offset && !mutant!(LowRateMultiplies);
+        let paced_share = if is_extended { p_offset as f64 / f_offset as f64 } else { 1.0 };
+        BuildBaseJob { paced_share, ..self }
+    }
+
     /// Makes the build skip damaged blocks. The damage map must be valid at P.
     pub(crate) fn skipping_damage(self, damage_map: Option<Arc<DamageMap>>) -> BuildBaseJob {
         match self.stage {
@@ -145,6 +168,7 @@ impl BuildBaseJob {
             output_name,
             hash_block_bytes: None,
             bytes_read_before_writing: 0,
+            paced_share: 1.0,
             writes_seal: true,
             restore_params: None,
             stage,
@@ -159,7 +183,8 @@ impl BuildBaseJob {
 
     pub(super) fn bytes_read_and_written(&self) -> u64 {
         match &self.stage {
-            BuildStage::Start(_) | BuildStage::Over => 0,
+            BuildStage::Start(_) | BuildStage::Trim { .. } | BuildStage::Over => 0,
+            BuildStage::Reopen(loader) => loader.bytes_read(),
             BuildStage::Read(history) => history.read_and_total_bytes().0,
             BuildStage::Mark(mark) => mark.bytes_read(),
             BuildStage::Rechain(pass) => pass.bytes_read_and_written(),
@@ -177,7 +202,7 @@ impl BuildBaseJob {
     pub(super) fn paced_bytes(&self) -> u64 {
         match &self.stage {
             BuildStage::Rechain(pass) => pass.paced_bytes(),
-            _ => self.bytes_read_and_written(),
+            _ => (self.bytes_read_and_written() as f64 * self.paced_share) as u64,
         }
     }
 
@@ -225,6 +250,20 @@ impl BuildBaseJob {
                     return Ok(JobStepResult::Done(JobOutcome::Opened(Box::new(opened))));
                 }
                 self.stage = BuildStage::Rechain(pass);
+                permille
+            }
+            BuildStage::Trim { name, file, base_end } => {
+                file.truncate(base_end)?;
+                file.sync()?;
+                self.stage = BuildStage::Reopen(Box::new(ShelfLoader::new(disk, &name)?));
+                0
+            }
+            BuildStage::Reopen(mut loader) => {
+                if let Some(opened) = loader.step(STEP_BYTES)? {
+                    return Ok(JobStepResult::Done(JobOutcome::Opened(Box::new(opened))));
+                }
+                let permille = loader.progress_permille();
+                self.stage = BuildStage::Reopen(loader);
                 permille
             }
             BuildStage::Over => panic!("a build that is over was stepped again"),

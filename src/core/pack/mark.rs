@@ -183,7 +183,10 @@ impl MarkJob {
     }
 
     pub(super) fn paced_bytes(&self) -> u64 {
-        self.gap.map_or(self.scanned_bytes, |gap| gap.gained_bytes()) + self.walked_bytes
+        let offset = self.scan_start_offset + self.scanned_bytes;
+        let scanned_bytes =
+            self.gap.as_ref().map_or(self.scanned_bytes, |gap| gap.paced_bytes(offset));
+        scanned_bytes + self.walked_bytes
     }
 
     pub(super) fn step(&mut self, disk: &dyn Disk) -> Result<JobStepResult, JobError> {
@@ -261,9 +264,6 @@ impl MarkJob {
         self.sets.add(history.touched.replace(TouchedOids::default()).unwrap_or_default());
         let offset = history.read_and_total_bytes().0;
         self.scanned_bytes = offset - self.scan_start_offset;
-        if let Some(gap) = &mut self.gap {
-            gap.note_gap(history.file.len()?.saturating_sub(offset));
-        }
         if !has_reached_cut {
             self.stage = MarkStage::ReadOn(history);
             return Ok(850);

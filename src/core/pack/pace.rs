@@ -4,14 +4,21 @@
 //! event queue. Only a little unused time is saved up, so that a job that was idle cannot occupy the disk afterwards.
 //!
 //! Work that *chases* the clients, in passes over what they have committed meanwhile, would never end if they wrote
-//! more than the rate. So the rate limits only how fast its *gap* shrinks: the bytes of the file that it has not read.
+//! more than the rate. And if it only just caught up, each step of a pack would leave more work to the next one. So its
+//! *gap*, the bytes of the file that it has not read, may shrink by a multiple of what the clients add. The rate limits
+//! only how much faster it shrinks.
+
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
 use crate::delays::CHASE_LOSES_AFTER_MS;
+use crate::storage::DiskFile;
 use crate::types::Now;
 
 const IDLE_CREDIT_US_MAX: u64 = 200_000;
+/// For each byte that clients add, a gap may shrink by this many without regard to the rate.
+pub(super) const FREE_GAIN_FACTOR: u64 = 2;
 
 /// The rate limiter of one job: counts the job's bytes since a starting time.
 #[derive(Default)]
@@ -20,6 +27,8 @@ pub struct JobRateLimiter {
     since_us: u64,
     /// Bytes that the job had read and written at `since_us`.
     bytes_before: u64,
+    /// The greatest count so far. That of a chase falls when clients write, which must not count as idle time.
+    bytes_max: u64,
 }
 
 impl JobRateLimiter {
@@ -27,27 +36,41 @@ impl JobRateLimiter {
     /// per second, 0 for unlimited.
     pub fn wait_us(&mut self, now_us: u64, moved: u64, rate: u64) -> u64 {
         if rate != self.bytes_per_second {
-            *self =
-                JobRateLimiter { bytes_per_second: rate, since_us: now_us, bytes_before: moved };
+            *self = JobRateLimiter {
+                bytes_per_second: rate,
+                since_us: now_us,
+                bytes_before: moved,
+                bytes_max: moved,
+            };
         }
         if rate == 0 {
             return 0;
         }
-        let took_us =
-            u128::from(moved.saturating_sub(self.bytes_before)) * 1_000_000 / u128::from(rate);
-        let due_us = self.since_us.saturating_add(u64::try_from(took_us).unwrap_or(u64::MAX));
-        if now_us > due_us.saturating_add(IDLE_CREDIT_US_MAX) {
+        self.bytes_max = self.bytes_max.max(moved);
+        if now_us > self.due_us(self.bytes_max).saturating_add(IDLE_CREDIT_US_MAX) {
             self.since_us = now_us - IDLE_CREDIT_US_MAX;
-            self.bytes_before = moved;
+            self.bytes_before = self.bytes_max;
         }
-        due_us.saturating_sub(now_us)
+        self.due_us(moved).saturating_sub(now_us)
     }
+
+    /// When the rate has allowed this many bytes.
+    fn due_us(&self, moved: u64) -> u64 {
+        let bytes = u128::from(moved.saturating_sub(self.bytes_before));
+        let took_us = bytes * 1_000_000 / u128::from(self.bytes_per_second);
+        self.since_us.saturating_add(u64::try_from(took_us).unwrap_or(u64::MAX))
+    }
+}
+
+/// The number whose fall the rate limits. It stays the same while the gap shrinks by what is free.
+fn paced_gap_bytes(gap_bytes: u64, file_bytes: u64) -> u64 {
+    gap_bytes + if !mutant!(LowRateMultiplies) { FREE_GAIN_FACTOR * file_bytes } else { 0 }
 }
 
 /// What the core knows of a chase, over all its passes.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Chase {
-    /// The rate has allowed the gap to shrink to this many bytes.
+    /// The rate has allowed `paced_gap_bytes` to fall to this.
     allowed_gap_bytes: u64,
     pass_began_at: Now,
     /// The least sum of the gap and the file's length. It falls while the work is twice as fast as the clients.
@@ -67,11 +90,19 @@ impl Chase {
         }
     }
 
-    /// Returns the meter for the job of this pass.
-    pub fn begin_pass(&mut self, gap_bytes: u64, now: Now) -> GapMeter {
-        self.allowed_gap_bytes = self.allowed_gap_bytes.min(gap_bytes);
+    /// Returns the meter for the job of this pass, which reads `file` from `offset` on. `file_bytes` is its length with
+    /// what is on the way to the disk.
+    pub fn begin_pass(
+        &mut self,
+        file: Arc<dyn DiskFile>,
+        offset: u64,
+        file_bytes: u64,
+        now: Now,
+    ) -> GapMeter {
+        let paced_bytes = paced_gap_bytes(file_bytes.saturating_sub(offset), file_bytes);
+        self.allowed_gap_bytes = self.allowed_gap_bytes.min(paced_bytes);
         self.pass_began_at = now;
-        GapMeter { least_gap_bytes: self.allowed_gap_bytes, gained_bytes: 0 }
+        GapMeter { file, allowed_gap_bytes: self.allowed_gap_bytes }
     }
 
     /// `rate`: by how many bytes per second the gap may shrink; 0 for unlimited.
@@ -101,27 +132,28 @@ impl Chase {
     }
 }
 
-/// Counts, in the job of one pass, by how much it has gained on the clients.
-#[derive(Clone, Copy)]
+/// Measures the gap in the job of one pass.
 pub(crate) struct GapMeter {
-    least_gap_bytes: u64,
-    gained_bytes: u64,
+    file: Arc<dyn DiskFile>,
+    allowed_gap_bytes: u64,
 }
 
 impl GapMeter {
-    pub(super) fn note_gap(&mut self, gap_bytes: u64) {
-        self.gained_bytes += self.least_gap_bytes.saturating_sub(gap_bytes);
-        self.least_gap_bytes = self.least_gap_bytes.min(gap_bytes);
-    }
-
-    pub(super) fn gained_bytes(&self) -> u64 {
-        self.gained_bytes
+    /// What counts against the rate when the job has read up to `offset`. It falls while the job waits and clients
+    /// write, so they end that wait.
+    pub(super) fn paced_bytes(&self, offset: u64) -> u64 {
+        // The next step of the job reports a file that fails.
+        let Ok(file_bytes) = self.file.len() else { return 0 };
+        let paced_bytes = paced_gap_bytes(file_bytes.saturating_sub(offset), file_bytes);
+        self.allowed_gap_bytes.saturating_sub(paced_bytes)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::storage::Disk;
+    use crate::storage::mem::MemDisk;
 
     #[test]
     fn a_rate_is_kept_and_a_changed_rate_starts_again() {
@@ -139,20 +171,32 @@ mod tests {
     }
 
     #[test]
-    fn only_what_a_chase_gains_counts_against_its_rate() {
+    fn what_clients_add_lets_a_chase_go_faster_than_its_rate() {
+        let file = MemDisk::new().create("file").unwrap();
+        let grow_to = |bytes: u64| file.write_at(bytes - 1, &[0]).unwrap();
+        grow_to(9000);
         let mut chase = Chase::new(at(0));
-        let mut meter = chase.begin_pass(5000, at(0));
-        [4000, 9000, 4500, 3000].into_iter().for_each(|gap| meter.note_gap(gap));
-        assert_eq!(meter.gained_bytes(), 2000);
-        chase.end_pass(1000, at(2000));
+        let meter = chase.begin_pass(file.clone(), 0, 9000, at(0));
+        assert_eq!(meter.paced_bytes(4000), 4000);
+        grow_to(10_000);
+        assert_eq!(meter.paced_bytes(4000), 1000, "1,000 to keep up, and 2,000 to catch up");
+        assert_eq!(meter.paced_bytes(9000), 6000);
+        chase.end_pass(1000, at(6000));
         // A large commit has arrived just before the next pass.
-        let mut meter = chase.begin_pass(8000, at(2000));
-        meter.note_gap(2500);
-        assert_eq!(meter.gained_bytes(), 500);
-        chase.end_pass(1000, at(5000));
-        let mut meter = chase.begin_pass(8000, at(5000));
-        meter.note_gap(0);
-        assert_eq!(meter.gained_bytes(), 0, "the rate has allowed all of the first gap");
+        grow_to(50_000);
+        let meter = chase.begin_pass(file.clone(), 9000, 50_000, at(6000));
+        assert_eq!(meter.paced_bytes(50_000), 0);
+    }
+
+    #[test]
+    fn a_count_that_falls_ends_the_wait_and_is_not_forgotten() {
+        let mut pace = JobRateLimiter::default();
+        pace.wait_us(0, 0, 1000);
+        assert_eq!(pace.wait_us(0, 5000, 1000), 5_000_000);
+        assert_eq!(pace.wait_us(1_000_000, 100, 1000), 0);
+        assert_eq!(pace.wait_us(9_000_000, 100, 1000), 0);
+        assert_eq!(pace.wait_us(9_000_000, 5000, 1000), 0, "these bytes were paid for");
+        assert_eq!(pace.wait_us(9_000_000, 6000, 1000), 1_000_000 - IDLE_CREDIT_US_MAX);
     }
 
     #[test]

@@ -65,7 +65,7 @@ impl RechainPass {
     }
 
     pub(super) fn paced_bytes(&self) -> u64 {
-        RECHAIN_IO_FACTOR * self.gap.gained_bytes()
+        RECHAIN_IO_FACTOR * self.gap.paced_bytes(self.source.position().0)
     }
 
     pub(super) fn is_done(&self) -> bool {
@@ -96,7 +96,6 @@ impl RechainPass {
         written?;
         next.index_to(self.committed.min(next.tip().seq));
         let (offset, end) = source.position();
-        self.gap.note_gap(source.file().len()?.saturating_sub(offset));
         if source.sealed().is_some_and(|(_, tip)| tip == self.source_end) {
             self.stage = PassStage::Syncing;
         } else if !matches!(progress, ScanStepResult::More) {
@@ -164,7 +163,7 @@ mod tests {
         committed: Seq,
     ) -> JobResult {
         let tips = [next.tip().seq, to].map(|seq| current.tip_at(seq).unwrap().unwrap());
-        let gap = Chase::new(Now::default()).begin_pass(0, Now::default());
+        let gap = Chase::new(Now::default()).begin_pass(current.file(), 0, 0, Now::default());
         let pass = RechainPass::new(current, next, tips.into(), committed, gap);
         Job::Build(BuildBaseJob::rechain(pass)).run(disk)
     }

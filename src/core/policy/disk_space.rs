@@ -4,12 +4,9 @@
 //! and the older files that it can release. Commits and packs do not change it. The *room* is the capacity less the
 //! current file.
 
+pub use crate::storage::disk_space::{FREE_BYTES_MIN, needed_for_extra_file};
 use crate::types::bytes_text as bytes;
 use packmaster_proto::control::{Beat, SpaceReport};
-
-/// Bytes that must stay free on a disk, whatever a node fetches, builds or keeps. With less, a node hands over its
-/// mastership, while there is still space for commits in progress.
-pub const FREE_BYTES_MIN: u64 = 16 << 20;
 
 /// The part of `FREE_BYTES_MIN` that even a pack which is the last way to free space must leave.
 const LAST_RESORT_FREE_BYTES_MIN: u64 = 4 << 20;
@@ -17,7 +14,7 @@ const LAST_RESORT_FREE_BYTES_MIN: u64 = 4 << 20;
 /// Free bytes that a node needs to build a new base beside its present file: the base, plus a quarter for new
 /// transactions, plus the minimum that must always stay free.
 pub fn needed_for_base(base_bytes: u64) -> u64 {
-    base_bytes.saturating_add(base_bytes / 4).saturating_add(FREE_BYTES_MIN)
+    needed_for_extra_file(base_bytes.saturating_add(base_bytes / 4))
 }
 
 /// Free bytes without which a node does not begin to write a new file of this length.

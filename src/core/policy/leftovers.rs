@@ -3,15 +3,22 @@
 //! Old files can be put beside newer ones: a link, a Raft log, or a whole copy of the directory. The newer generations
 //! then look like those of a cancelled pack, but may have the only copy of acknowledged commits. So neither the name of
 //! a file nor the replicated state shows that it can go. Its content must prove that (`shelf::compare`).
+//!
+//! A file of an unfinished generation stays only for an *owner*: a pack or a rebase of this process that works on it,
+//! or that will continue with it. So no such file takes the space that its successor needs.
 
 use crate::control::State;
-use crate::storage::task::{base_file_name, generation_of, is_building, is_displaced};
-use crate::types::Generation;
+use crate::storage::task::{
+    base_file_name, generation_of, is_building, is_displaced, is_partial, partial_name,
+};
+use crate::types::{Generation, NodeId};
 
 /// What the node does with a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fate {
-    /// It stays for now: it may be used, or it is too early to decide.
+    /// A pack or a rebase works on it, or will continue with it.
+    Owned,
+    /// It is no data file, or it is too early to decide. The node cannot count on its space.
     Stays,
     /// It is an older generation of this node's history, which `policy::keep` keeps for a while.
     Older,
@@ -25,20 +32,25 @@ pub(crate) enum Fate {
 pub(crate) trait Evidence {
     /// Whether it is proved that this node's own file has all its transactions. False if that cannot be told.
     fn is_contained(&self, name: &str) -> bool;
+    /// Whether a pack or a rebase can open its base, and do without the rest.
+    fn is_reusable(&self, name: &str) -> bool;
     /// Whether it ends in a later epoch than that of the own file's seal. No generation before that file does.
     fn outlasts_own_base(&self, name: &str) -> bool;
 }
 
 /// What a node knows when it decides.
 pub(crate) struct Circumstances<'a> {
+    pub id: NodeId,
     pub state: &'a State,
     /// The state has all that the cluster had decided when the node started.
     pub is_state_current: bool,
     pub own_generation: Generation,
     /// The own file has caught up with the cluster.
     pub is_in_sync: bool,
-    /// A pack or a rebase is in progress, and may rely on the file that this node writes for it.
-    pub is_in_pack: bool,
+    /// The own file is of the current generation.
+    pub has_elected_file: bool,
+    /// The files on which a pack or a rebase of this process works.
+    pub names_in_work: &'a [String],
 }
 
 /// The fate of any file of the data directory but the current one.
@@ -52,8 +64,15 @@ pub(crate) fn fate_of(name: &str, node: &Circumstances<'_>, evidence: &dyn Evide
             Fate::SetAside
         }
     };
+    let is_in_work = node.names_in_work.iter().any(|other| other == name);
+    if is_in_work || (mutant!(UnownedFileStays) && is_of_running_pack(name, node.state)) {
+        return Fate::Owned;
+    }
     if is_building(name) {
-        return if node.is_in_pack { Fate::Stays } else { Fate::Leftover };
+        return Fate::Leftover;
+    }
+    if is_partial(name) {
+        return fate_of_partial(name, node);
     }
     if is_displaced(name) {
         // The file that has taken its name may still get its transactions.
@@ -68,17 +87,43 @@ pub(crate) fn fate_of(name: &str, node: &Circumstances<'_>, evidence: &dyn Evide
         // The state has only the newest generations.
         None => generation < newest.number.max(node.own_generation),
     };
-    let may_be_elected = node.state.pack().is_some_and(|pack| {
-        let is_agreed = pack.base_hash.is_none_or(|base| name == base_file_name(generation, base));
-        node.is_in_pack && pack.generation == generation && is_agreed
+    let is_wanted = is_elected && generation >= node.own_generation;
+    let is_reported = node.state.pack().is_some_and(|pack| {
+        let base = pack.agreed_base_of(node.id);
+        base.is_some_and(|base| name == base_file_name(pack.generation, base.base_hash))
     });
-    if may_be_elected || (is_elected && generation >= node.own_generation) {
+    if (is_wanted || is_reported) && evidence.is_reusable(name) {
+        Fate::Owned
+    } else if is_wanted {
         Fate::Stays
     } else if is_elected && !evidence.outlasts_own_base(name) {
         Fate::Older
     } else {
         by_content()
     }
+}
+
+/// A base that was fetched in part has nothing that no other node has. It stays if a fetch can continue with it.
+fn fate_of_partial(name: &str, node: &Circumstances<'_>) -> Fate {
+    let elected = node.state.generations().filter(|_| !node.has_elected_file);
+    let current = node.state.generation().map(|record| record.number);
+    let wanted = elected.filter(|it| it.number > node.own_generation || Some(it.number) == current);
+    let agreed = node.state.pack().and_then(|pack| Some((pack.generation, pack.base_hash?)));
+    let mut bases = wanted.map(|record| (record.number, record.base_hash)).chain(agreed);
+    if bases.any(|(generation, base_hash)| name == partial_name(generation, base_hash)) {
+        Fate::Owned
+    } else if node.is_state_current {
+        Fate::Leftover
+    } else {
+        Fate::Stays
+    }
+}
+
+/// Whether the name looks like that of a file of the pack in progress.
+fn is_of_running_pack(name: &str, state: &State) -> bool {
+    state
+        .pack()
+        .is_some_and(|pack| is_building(name) || generation_of(name) == Some(pack.generation))
 }
 
 #[cfg(test)]
@@ -97,6 +142,10 @@ mod tests {
             self.is_contained
         }
 
+        fn is_reusable(&self, _: &str) -> bool {
+            self.is_contained
+        }
+
         fn outlasts_own_base(&self, _: &str) -> bool {
             self.outlasts
         }
@@ -108,11 +157,13 @@ mod tests {
 
     fn in_sync(state: &State, own_generation: u64) -> Circumstances<'_> {
         Circumstances {
+            id: NodeId(2),
             state,
             is_state_current: true,
             own_generation: Generation(own_generation),
             is_in_sync: true,
-            is_in_pack: false,
+            has_elected_file: true,
+            names_in_work: &[],
         }
     }
 
@@ -152,7 +203,27 @@ mod tests {
         let node = in_sync(&state, 1);
         assert_eq!(fate_of("building-1.durus", &node, &UNKNOWN), Fate::Leftover);
         for name in [FIRST, "promise", "disputed-2.durus", "orphans/g00000005-55555555.durus-x"] {
-            assert_eq!(fate_of(name, &node, &COPY), Fate::Stays, "{name}");
+            assert_eq!(fate_of(name, &node, &UNKNOWN), Fate::Stays, "{name}");
         }
+    }
+
+    #[test]
+    fn during_a_pack_only_files_with_an_owner_stay() {
+        let mut fixture = ControllerFixture::new();
+        fixture.start_pack();
+        let (agreed, other) = ("g00000002-07070707.durus", "g00000002-08080808.durus");
+        let names_in_work = &["building-2.durus".to_owned()];
+        let fate = |fixture: &ControllerFixture, name| {
+            fate_of(name, &Circumstances { names_in_work, ..in_sync(&fixture.state, 1) }, &COPY)
+        };
+        assert_eq!(fate(&fixture, "building-2.durus"), Fate::Owned);
+        for name in ["building-1.durus", agreed, "fetching-g00000002-07070707.durus"] {
+            assert_eq!(fate(&fixture, name), Fate::Leftover, "{name}");
+        }
+        fixture.seal();
+        fixture.built(2, 7);
+        assert_eq!(fate(&fixture, agreed), Fate::Owned);
+        assert_eq!(fate(&fixture, "fetching-g00000002-07070707.durus"), Fate::Owned);
+        assert_eq!(fate(&fixture, other), Fate::Leftover);
     }
 }

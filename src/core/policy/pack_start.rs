@@ -30,6 +30,15 @@ pub enum SpaceCause {
     Behind(NodeId),
 }
 
+/// Why the leader starts no pack for disk space, although one may be possible.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NotForSpace {
+    /// The setting `pack.on_low_space` is off.
+    SettingOff,
+    /// No voter is low on space, and no member waits for a base.
+    NoCause,
+}
+
 /// How a pack can start.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Start {
@@ -106,6 +115,14 @@ impl<'a> PackFacts<'a> {
             }
         }
         Ok(Start::Now)
+    }
+
+    /// Checks that the leader is to start a pack for disk space by itself, as soon as `check_start` allows it.
+    pub fn check_pack_for_space_is_due(&self) -> Result<SpaceCause, NotForSpace> {
+        if !self.state.packs_on_low_space() || mutant!(NoPackOnLowSpace) {
+            return Err(NotForSpace::SettingOff);
+        }
+        self.space_cause().ok_or(NotForSpace::NoCause)
     }
 
     /// None unless a pack would help that node. A report about an older file does not count.

@@ -282,6 +282,12 @@ impl BlockFetchScheduler {
         Some(BlockFetchRequest { source, block_index: block as u64, has_failed_elsewhere })
     }
 
+    pub(crate) fn set_bytes_per_s_max(&mut self, bytes_per_s_max: Option<u64>) {
+        if self.bytes_per_s_max != bytes_per_s_max {
+            (self.bytes_per_s_max, self.throttled_until_us) = (bytes_per_s_max, 0);
+        }
+    }
+
     /// The time at which the rate limit allows `next` to request another block. None if there is no rate limit, no
     /// block is left to request, or the greatest number of requests is under way.
     pub fn next_request_due_us(&self) -> Option<u64> {

@@ -13,6 +13,16 @@ const FILE_BYTES: usize = 12;
 /// Bytes needed in addition to the failed write: for the start and the first seconds after it.
 pub const START_BYTES: u64 = 4 << 20;
 
+/// Bytes that must stay free on a disk, whatever a node fetches, builds or keeps. With less, a node hands over its
+/// mastership, while there is still space for commits in progress.
+pub const FREE_BYTES_MIN: u64 = 16 << 20;
+
+/// The one rule for a file that commits do not need, such as an upload or an index: the free bytes without which a
+/// node does not write it.
+pub fn needed_for_extra_file(bytes: u64) -> u64 {
+    bytes.saturating_add(FREE_BYTES_MIN)
+}
+
 /// Time after which the space of a removed file of this length can be written to. Another thread closes a large file.
 pub fn removal_ms(bytes: u64) -> u64 {
     1000 + 2 * (bytes >> 20)

@@ -56,6 +56,23 @@ pub(crate) fn is_building(name: &str) -> bool {
     name.starts_with(BUILDING_PREFIX)
 }
 
+const PARTIAL_PREFIX: &str = "fetching";
+
+/// The name of the file into which a base is fetched. It identifies the base. The content is verified before it is
+/// used.
+pub fn partial_name(generation: Generation, base_hash: Chain) -> String {
+    format!("{PARTIAL_PREFIX}-{}", base_file_name(generation, base_hash))
+}
+
+pub(crate) fn is_partial(name: &str) -> bool {
+    name.starts_with(PARTIAL_PREFIX)
+}
+
+/// The generation in the name of a base that is being fetched.
+pub(crate) fn generation_of_partial(name: &str) -> Option<Generation> {
+    generation_of(name.strip_prefix(PARTIAL_PREFIX)?.strip_prefix('-')?)
+}
+
 const DISPLACED_PREFIX: &str = "displaced-";
 
 /// The name of a file whose own name a new base has taken, until the node can tell whether it needs that file.

@@ -1,5 +1,6 @@
 //! What clients do. They work on a small graph of objects: the root refers to counters, heads of journals, and holders.
 
+use super::tree::TreeTask;
 use super::{COUNTERS, Client, RowTask, Todo, value_of};
 use crate::parse::Object;
 use crate::rng::Rng;
@@ -7,6 +8,7 @@ use crate::rng::Rng;
 const HEADS: usize = 2;
 const HOLDERS: usize = 2;
 pub(super) const FIRST_HOLDER: usize = COUNTERS + HEADS;
+pub(super) const LAST_HOLDER: usize = FIRST_HOLDER + HOLDERS - 1;
 /// The index of the source of the computed value among the root's references, if there is one.
 pub(super) const SOURCE: usize = COUNTERS + HEADS + HOLDERS;
 /// Maximum number of entries in a journal.
@@ -22,6 +24,7 @@ pub(super) enum Plan {
     Link { entry: u64, to: usize },
     Look,
     Rows(RowTask),
+    Tree(TreeTask),
     Read { counter: usize },
     // Changes a counter, depending on the computed value.
     UseComputed { counter: usize },
@@ -41,6 +44,9 @@ impl Client {
                 return Plan::Read { counter };
             }
             return Plan::Count { a: counter, b: None, read: counter };
+        }
+        if self.works_on_tree {
+            return Plan::Tree(self.choose_tree_task(rng));
         }
         if !self.only_rows.is_empty() {
             return Plan::Rows(RowTask::Change(self.only_rows[rng.index(self.only_rows.len())]));
@@ -162,6 +168,7 @@ impl Client {
             Plan::ChangeSource { invalidates } => self.change_source(&root, invalidates)?,
             Plan::Read { counter } => _ = self.get(root.refs[counter])?,
             Plan::Rows(task) => self.work_out_rows(&root, task)?,
+            Plan::Tree(task) => self.work_out_tree(&root, task)?,
             Plan::Look => {
                 let unknown: Vec<u64> =
                     root.refs.iter().filter(|oid| !self.cache.contains_key(oid)).copied().collect();

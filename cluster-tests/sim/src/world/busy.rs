@@ -3,7 +3,7 @@
 //! the proportions that they have in production.
 //!
 //! `bounds` has the properties WorkEnds and WorkHarmsNobody, and what a hardship excuses. `catch_up` compares what the
-//! status says about lag with the truth in `lag`.
+//! status says about lag with the truth in `lag`. `packs` checks that a pack wastes neither its work nor space.
 
 mod bounds;
 mod catch_up;
@@ -11,6 +11,7 @@ mod copies;
 mod hardships;
 mod lag;
 mod load;
+mod packs;
 mod work;
 
 pub(super) use copies::LIST_REQUEST;
@@ -34,6 +35,7 @@ pub(super) struct BusyWorld {
     copies: copies::BusyCopies,
     lags: lag::Lags,
     catch_up: catch_up::CatchUpChecker,
+    packs: packs::PackChecker,
     pub(super) are_processors_busy: bool,
     /// The setting `pack.rate`.
     job_rate: Option<u64>,
@@ -74,11 +76,13 @@ impl World {
             return;
         }
         self.at(LOOK_EVERY_US, Event::BusyLook);
+        self.restart_nodes_in_their_phases();
         self.note_hindered_nodes();
         self.move_writers_from_dead_node();
         self.note_excuses();
         self.look_at_copies();
         self.note_lags();
+        self.check_files_have_owners();
         let members = (0..self.hosts.len())
             .filter(|node| *node < self.options.nodes || self.ledger.is_voter(*node));
         let reports =

@@ -35,6 +35,7 @@ impl World {
                 Some(Command::Fence(fence)) => {
                     self.trace.line(format_args!("FENCE {:?}: {}", fence.reason(), fence.why));
                     self.memory.on_election(fence.reason(), self.now);
+                    self.note_fence_under_load(&fence);
                     self.fences.push((self.now, fence.reason() == Reason::Promote));
                     match fence.reason() {
                         Reason::Promote if fence.scheduled != 0 => "election: scheduled promote",
@@ -68,6 +69,7 @@ impl World {
                     // A follower may store the command before the leader does.
                     let leader = self.raft_leaders.get(&entry.term).copied().unwrap_or(node);
                     self.ledger.on_elect(leader, &elect);
+                    self.check_switch_keeps_its_pack(&elect);
                     if elect.lives != 0 {
                         self.count("elected by the elected process's own word");
                     } else if elect.why.contains("whose damaged file") {

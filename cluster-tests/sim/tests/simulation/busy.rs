@@ -10,6 +10,7 @@ short_and_long!(
     a_pack_with_a_low_rate_ends,
     a_pack_on_busy_processors_ends,
     a_pack_does_not_wait_for_a_slave_that_cannot_gain,
+    a_pack_comes_through_restarts,
     a_rebase_ends,
     a_join_ends,
     a_promote_ends,
@@ -37,6 +38,11 @@ fn a_pack_on_busy_processors_ends(length: Length) {
 
 fn a_pack_does_not_wait_for_a_slave_that_cannot_gain(length: Length) {
     run(length, BusyWork::PackBesideSlowSlave);
+}
+
+fn a_pack_comes_through_restarts(length: Length) {
+    let total = length.run(3, 60, |seed| Options::with_switches(Switches::pack_with_restart(seed)));
+    length.demand(&total, &["restart in a phase of a pack under load"]);
 }
 
 fn a_rebase_ends(length: Length) {

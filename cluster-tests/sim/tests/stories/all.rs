@@ -37,6 +37,8 @@ mod members;
 mod memory;
 mod new_disks;
 mod oids;
+mod pack_restarts;
+mod pack_waits;
 mod packs;
 mod quarantine;
 mod queues;
@@ -131,6 +133,16 @@ pub fn story_for(mutant: Mutant) -> Option<Story> {
         M::PackIdentityNotChecked | M::LateSealBuilt => {
             packs::a_cancelled_packs_late_seal_is_refused
         }
+        M::FinishedBaseBuiltAgain | M::ReadinessOutlivesProcess => {
+            pack_restarts::a_restarted_node_uses_the_base_that_it_has_built
+        }
+        M::UnownedFileStays => pack_restarts::a_builder_removes_the_file_of_an_interrupted_pack,
+        M::SwitchDoesNotWait => pack_restarts::a_switch_waits_for_the_nodes_that_are_ready,
+        M::AwaitedRebaseThrottled => pack_restarts::a_rebase_that_commits_wait_for_is_not_throttled,
+        M::GarbageReplayed => pack_restarts::a_node_that_has_missed_much_garbage_fetches_the_base,
+        M::LowRateMultiplies => pack_waits::a_low_rate_does_not_multiply_the_work,
+        M::MarkRepeatsInVain => pack_waits::a_mark_waits_for_a_slow_commit,
+        M::PacksStarveMembers => pack_waits::packs_that_follow_each_other_do_not_starve_a_join,
         M::LostBaseAwaited => packs::a_restore_ends_when_no_node_offers_its_base,
         M::RestoreBuiltOnce => packs::the_only_builder_of_a_restore_notices_its_wrong_base,
         M::RemovedNotRefused => packs::a_link_to_a_removed_object_is_refused,

@@ -163,9 +163,36 @@ scenario!(
 );
 
 scenario!(
-    /// The master must fetch the base. The slaves count as ready, but after a restart they no longer offer it.
+    /// Only one node has the file with that state. It fails for good while the others fetch its base.
     #[seeds(4, may_miss = 0)]
     fn a_restore_ends_when_no_node_offers_its_base(setup: &mut Setup) {
+        let cluster = setup.start_voters(3);
+        cluster.commit(8);
+        cluster.pack();
+        cluster.wait_for_equal_files();
+        let [master, other, builder] = cluster.master_and_slaves();
+        [master, other].into_iter().for_each(|node| cluster.remove_file(node, "g00000001.durus"));
+        cluster.pass(seconds(1));
+        cluster.hold(MessageKind::Fetches);
+        cluster.start_restore(4);
+        cluster.wait_for_held_message();
+        cluster.pass(millis(500));
+        cluster.kill(builder);
+        cluster.release_held();
+        cluster.pass(seconds(2));
+        cluster.expect("the restore outlives its builder", cluster.ledger().is_packing());
+        let has_ended =
+            cluster.happens_within(seconds(25), |cluster| !cluster.ledger().is_packing());
+        cluster.require(has_ended, "violated RestoreEnds: it waits for a base that no node offers");
+        cluster.bring_back(builder);
+        cluster.pack();
+    }
+);
+
+scenario!(
+    /// The master must fetch the base, and both builders restart before it has done so.
+    #[seeds(4, may_miss = 0)]
+    fn a_restore_comes_through_restarts_of_its_builders(setup: &mut Setup) {
         let cluster = setup.start_voters(3);
         cluster.commit(6);
         cluster.wait_for_equal_files();
@@ -179,12 +206,9 @@ scenario!(
             cluster.kill_for(slave, millis(100));
         }
         cluster.release_held();
-        cluster.pass(seconds(2));
-        cluster.expect("the restore outlives the restarts", cluster.ledger().is_packing());
-        let has_ended =
-            cluster.happens_within(seconds(25), |cluster| !cluster.ledger().is_packing());
-        cluster.require(has_ended, "violated RestoreEnds: it waits for a base that no node offers");
-        cluster.pack();
+        let is_restored = cluster.happens_within(seconds(25), |cluster| cluster.generation() == 2);
+        cluster.require(is_restored, "violated RestoreEnds: no builder offers its base again");
+        cluster.commit(2);
     }
 );
 

@@ -8,6 +8,7 @@ mod revocation;
 
 use packmaster_core::admin::model::words::NodeRole;
 use packmaster_core::admin::model::{NodeStatus, Status};
+use packmaster_core::admin::problems::{JOIN_WAITING_CODE, REMOVAL_WAITING_CODE};
 use packmaster_core::admin::render;
 use packmaster_core::admin::render::shell::quoted;
 use packmaster_core::admin::status::authority::{KeyHandover, plan_ca_key_handover};
@@ -447,11 +448,11 @@ fn fail_if_disk_not_admitted(client: &Client, node: &str) -> Result<(), Failure>
 }
 
 fn progress_line(row: &NodeStatus, status: &Status) -> String {
-    let waits = match (status.paused, &status.pack) {
-        (true, _) => "; changes of the voters wait for `packmaster ctl resume`",
-        (_, Some(_)) => "; changes of the voters wait for the end of the pack",
-        _ => "",
-    };
+    let wait = status.problems.iter().find(|problem| {
+        [JOIN_WAITING_CODE, REMOVAL_WAITING_CODE].contains(&problem.code.as_str())
+            && problem.subject.as_ref() == Some(&row.name)
+    });
+    let waits = wait.map_or(String::new(), |problem| format!(". {}", problem.text));
     let NodeStatus { name, role, lag, .. } = row;
     let state = row.state_in_words();
     format!("{name} ({role}): {state}, {} transactions behind{waits}", lag.transactions)

@@ -7,6 +7,7 @@ use packmaster_core::admin::model::Status;
 use packmaster_proto::admin::Drain;
 use packmaster_proto::admin::admin_request::Verb;
 
+use super::interruption;
 use crate::client::{Client, Failure};
 use crate::ctl::{CtlOutput, POLL_INTERVAL, success_output};
 
@@ -32,6 +33,7 @@ pub struct Args {
 pub(in crate::ctl) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     let name = &args.member;
     let drain = Drain { node: name.clone(), undo: args.undo, reason: args.reason.clone() };
+    let before = client.status().ok().filter(|status| status.master.as_ref() == Some(name));
     let reply = client.change(Verb::Drain(drain))?;
     if args.undo {
         return Ok(success_output(reply));
@@ -49,6 +51,9 @@ pub(in crate::ctl) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Fai
             }
         }
         std::thread::sleep(POLL_INTERVAL);
+    }
+    if let Some(before) = &before {
+        answer = answer.map(|answer| interruption::add_outcome(answer, client, before));
     }
     answer.ok_or_else(|| {
         Failure::Unknown(format!(

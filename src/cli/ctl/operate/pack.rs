@@ -10,6 +10,7 @@ use packmaster_core::admin::model::{PackStatus, Status, StatusReport, Verdict};
 use packmaster_core::admin::render;
 use packmaster_core::admin::render::{bytes, milliseconds};
 use packmaster_core::control::{AUTOMATIC, DecisionKind, Requester};
+use packmaster_core::next_step::printable;
 use packmaster_proto::admin;
 use packmaster_proto::admin::PackVerb;
 use packmaster_proto::admin::admin_request::Verb;
@@ -165,8 +166,8 @@ impl PackProgressWatcher {
 
     fn wait_for_pack_end(&mut self, client: &Client) -> Result<CtlOutput, Failure> {
         loop {
-            if let Ok(now) = client.status()
-                && now.decisions >= self.newest_decision_number
+            if let Ok((now, _)) = fetch_status(client)
+                && now.status.decisions >= self.newest_decision_number
                 && let Some(answer) = self.output_if_pack_ended(client, &now)?
             {
                 return Ok(answer);
@@ -182,24 +183,25 @@ impl PackProgressWatcher {
     fn output_if_pack_ended(
         &mut self,
         client: &Client,
-        now: &Status,
+        StatusReport { status: now, pack_waits, .. }: &StatusReport,
     ) -> Result<Option<CtlOutput>, Failure> {
+        let waits = pack_waits
+            .as_ref()
+            .map_or(String::new(), |why| format!("it waits: {}", printable(why)));
         self.newest_decision_number = now.decisions;
         if self.is_new_generation_in_use(now) {
             return Ok(Some(self.finished_pack_output(client, now)));
         }
         if let Some(pack) = &now.pack {
             self.old_file_bytes = self.old_file_bytes.max(master_file_bytes(now));
-            self.print_progress(pack);
+            self.print_progress(pack, &waits);
             return Ok(None);
         }
         if let Some(who) = &now.pack_again {
-            let lacks_space =
-                now.problems.iter().any(|problem| problem.code == "no_space_for_pack");
-            let when = if lacks_space { " when there is disk space for it" } else { "" };
-            self.print_message(&format!(
-                "cancelled by an election; it starts again automatically{when} (asked for by {who})"
-            ));
+            let text = format!(
+                "cancelled by an election; it starts again automatically (asked for by {who})"
+            );
+            self.print_message(format!("{text}\n{waits}").trim_end());
             return Ok(None);
         }
         let generation = now.generation_number();
@@ -267,21 +269,22 @@ impl PackProgressWatcher {
 
     /// On a terminal redraws a table. Otherwise writes a line when a node reaches another phase, and at regular
     /// intervals.
-    fn print_progress(&mut self, pack: &PackStatus) {
+    fn print_progress(&mut self, pack: &PackStatus, waits: &str) {
         // The pack is alive as long as a status shows it.
         self.pack_last_seen_at = Instant::now();
         if !self.progress_bar.is_hidden() {
             let line = render::pack_line(pack);
             let nodes = render::pack_progress_table(pack);
-            self.progress_bar.set_message(format!("{line}{nodes}"));
+            self.progress_bar.set_message(format!("{line}{nodes}\n{waits}"));
             return;
         }
         let phases: Vec<&str> = pack.nodes.iter().map(|node| node.phase.as_str()).collect();
-        let last_text = format!("{} {}", pack.phase, phases.join(" "));
+        let last_text = format!("{} {} {}", pack.phase, phases.join(" "), waits.is_empty());
         if self.last_printed_state != last_text || self.last_line_time.elapsed() >= LINE_EVERY {
             self.last_printed_state = last_text;
             self.last_line_time = Instant::now();
-            errln!("{}: {}", pack.phase, render::pack_nodes_line(pack));
+            let separator = if waits.is_empty() { "" } else { "; " };
+            errln!("{}: {}{separator}{waits}", pack.phase, render::pack_nodes_line(pack));
         }
     }
 

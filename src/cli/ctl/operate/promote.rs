@@ -8,6 +8,7 @@ use packmaster_proto::admin;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_server::errln;
 
+use super::interruption;
 use crate::client::{Client, Failure, unknown_outcome};
 use crate::ctl::{CtlOutput, POLL_INTERVAL, success_output};
 
@@ -43,7 +44,12 @@ pub(in crate::ctl) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Fai
         crate::ctl::database::print_heading(client)?;
     }
     if let Some(verb) = args.when.to_request(&args.node, args.dry_run, &args.reason) {
-        return client.change(verb).map(success_output);
+        let is_timed = matches!(&verb, Verb::SchedulePromote(promote) if promote.at_wall_us != 0);
+        let output = client.change(verb).map(success_output)?;
+        return Ok(match client.status() {
+            Ok(status) if is_timed => interruption::add_forecast(output, &status),
+            _ => output,
+        });
     }
     let started = Instant::now();
     let before = client.status()?;
@@ -56,7 +62,7 @@ pub(in crate::ctl) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Fai
         reason: args.reason.clone(),
     }));
     if args.dry_run || before.master.as_deref() == Some(&args.node) {
-        return reply.map(success_output);
+        return Ok(interruption::add_forecast(success_output(reply?), &before));
     }
     // The target restarts when commits are discarded, possibly before it has answered. The status shows the outcome.
     if !(args.accept_loss && matches!(reply, Err(Failure::Unknown(_)))) {
@@ -71,7 +77,7 @@ pub(in crate::ctl) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Fai
         std::thread::sleep(POLL_INTERVAL);
         let Ok(now) = client.status() else { continue };
         if let Some(answer) = output_if_promote_ended(client, args, &before, &now)? {
-            return Ok(answer);
+            return Ok(interruption::add_outcome(answer, client, &before));
         }
         let Some(promote) = find_requested_promote(args, &before, &now) else { continue };
         last_progress = Instant::now();

@@ -21,7 +21,7 @@ use crate::policy::keep::{
 use crate::shelf;
 use crate::types::NodeId;
 
-/// `ctl generations --output json`.
+/// The current and the older files in `ctl generations --output json`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct GenerationListing {
     /// Version of this layout: 1.

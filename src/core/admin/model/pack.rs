@@ -45,7 +45,7 @@ pub struct NodePackProgress {
     /// The average rate of this phase; 0 if unknown.
     #[serde(default)]
     pub bytes_per_s: u64,
-    /// The time left at the present rate; `null` if unknown.
+    /// The time left at the present rate, with what clients add meanwhile; `null` if unknown, or if they add more.
     #[serde(default)]
     pub seconds_left: Option<f64>,
 }

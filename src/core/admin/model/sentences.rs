@@ -139,6 +139,7 @@ pub fn report_of_older_node(status: &Status) -> StatusReport {
     let (claims, grounds) = super::claims::of_older_node(status);
     StatusReport {
         catch_up: Vec::new(),
+        pack_waits: None,
         status: status.clone(),
         explanation,
         steps: steps.collect(),

@@ -1,16 +1,14 @@
 //! Who the members are, where they run, and changes of them that wait.
 
-use packmaster_proto::control::Member;
+use packmaster_proto::control::member_wait::Cause;
+use packmaster_proto::control::{Member, MemberWait};
 
 use super::{Facts, Finding, advise_log};
 use crate::admin::advice::{Advice, NodeLocation, advise_asking_another_node, advise_removal};
-use crate::admin::model::NodeStatus;
 use crate::admin::model::words::NodeRole;
 use crate::admin::status::exclusion::cause_sentence;
 use crate::control::Role;
 use crate::next_step::{NextStep, ctl, quoted, run};
-use crate::policy::eligible;
-use crate::policy::quorums::is_needed_among;
 use crate::types::NodeId;
 
 const SECOND_CLUSTER: &str = "see \"A copy has become a second cluster\" in guides/trouble.md";
@@ -148,7 +146,13 @@ pub(super) fn find_waiting_removals(facts: &Facts<'_>) -> Vec<Finding> {
             Some(Role::Learner) if !node.is(NodeRole::Learner) => "become a learner",
             _ => return None,
         };
-        let (why, advice) = why_departure_waits(facts, node)?;
+        let (why, advice) = match view.leaders_report() {
+            Some(_) => describe_wait(facts, reported_wait(facts, member)?),
+            None => (
+                "until Raft has a leader".to_owned(),
+                facts.advice_or(|_| true, Advice::ReadHistory.step()),
+            ),
+        };
         Some(
             Finding::new(format!("{} waits to {change}, {why}.", node.name), advice)
                 .about(&node.name),
@@ -157,57 +161,53 @@ pub(super) fn find_waiting_removals(facts: &Facts<'_>) -> Vec<Finding> {
     view.state.members.iter().filter_map(finding).collect()
 }
 
-/// The name of a voter that does not keep up with the master, if that keeps the voter `id` from leaving.
-fn straggler_that_needs<'a>(facts: &Facts<'a>, id: NodeId) -> Option<&'a str> {
-    let (view, status) = (facts.view, facts.status);
-    let master = NodeId(status.node(status.master.as_ref()?)?.id);
-    let of_master = view.fresh_beat(master)?;
-    let keeps_up = |other| {
-        other == master
-            || view.fresh_beat(other).is_some_and(|beat| eligible::keeps_up(other, beat, of_master))
+/// A node that is silent or catches up shows that in its own state.
+pub(super) fn find_waiting_joins(facts: &Facts<'_>) -> Vec<Finding> {
+    let finding = |member: &Member| {
+        let departs = facts.view.state.leaving.contains(&member.id)
+            || Role::of(member) == Some(Role::Learner);
+        let wait = reported_wait(facts, member).filter(|wait| {
+            !departs && matches!(wait.cause(), Cause::Paused | Cause::Pack | Cause::MasterDamaged)
+        })?;
+        let (why, advice) = describe_wait(facts, wait);
+        let text = format!("{} waits to become a voter, {why}.", member.name);
+        Some(Finding::new(text, advice).about(&member.name))
     };
-    let voters = view.voters();
-    if !keeps_up(id) || !is_needed_among(id, &voters, view.may_drop_data_voters(), keeps_up) {
-        return None;
-    }
-    let behind = voters.into_iter().find(|other| !keeps_up(*other))?;
-    status.nodes.iter().find(|node| node.id == behind.0).map(|node| node.name.as_str())
+    facts.view.state.members.iter().filter_map(finding).collect()
 }
 
-/// The conditions under which `failover::members` takes no step.
-fn why_departure_waits(facts: &Facts<'_>, node: &NodeStatus) -> Option<(String, NextStep)> {
-    let Facts { view, status, .. } = facts;
-    let id = NodeId(node.id);
-    let runs = |other| view.fresh_beat(other).is_some();
-    let others = || status.nodes.iter().filter(|other| other.id != node.id);
-    if is_needed_among(id, &view.raft_voters(), false, runs)
-        || is_needed_among(id, &view.voters(), view.may_drop_data_voters(), runs)
-    {
-        let absent = &others().find(|other| other.raft_voter && !other.answering)?.name;
-        let why = format!(
-            "because too few voters would run without it: bring {absent} back, or remove it too"
-        );
-        Some((why, facts.advice_about(absent)))
-    } else if status.master.is_none() {
-        Some((
-            "until a master serves".to_owned(),
-            facts.advice_or(|_| true, Advice::ReadHistory.step()),
-        ))
-    } else if let Some(behind) = straggler_that_needs(facts, id) {
-        let why = format!(
-            "because too few voters would be in sync without it: wait until {behind} is in sync, or remove it too"
-        );
-        Some((why, facts.advice_about(behind)))
-    } else if status.paused {
-        Some(("because elections are paused".to_owned(), Advice::Resume.step()))
-    } else if status.pack.is_some() {
-        Some(("until the pack has ended".to_owned(), Advice::FollowPack.step()))
-    } else if node.is(NodeRole::Master) && !others().any(|other| other.eligible && other.in_step) {
-        Some((
-            "until another node can be master".to_owned(),
+fn reported_wait<'a>(facts: &Facts<'a>, member: &Member) -> Option<&'a MemberWait> {
+    facts.view.leaders_report()?.member_waits.iter().find(|wait| wait.node == member.id)
+}
+
+/// The end of the sentence about a member that waits, and the advice.
+fn describe_wait(facts: &Facts<'_>, wait: &MemberWait) -> (String, NextStep) {
+    let other = facts.view.name(NodeId(wait.other));
+    let most_urgent = || facts.advice_or(|_| true, Advice::ReadHistory.step());
+    let (why, advice) = match wait.cause() {
+        Cause::VoterAbsent => {
+            let why = format!(
+                "because too few voters would run without it: bring {other} back, or remove it too"
+            );
+            return (why, facts.advice_about(&other));
+        }
+        Cause::VoterBehind => {
+            let why = format!(
+                "because too few voters would be in sync without it: wait until {other} is in sync, or remove it too"
+            );
+            return (why, facts.advice_about(&other));
+        }
+        Cause::NoMaster => ("until a master serves", most_urgent()),
+        Cause::Paused => ("because elections are paused", Advice::Resume.step()),
+        Cause::Pack => ("until the pack has ended", Advice::FollowPack.step()),
+        Cause::NoSuccessor => (
+            "until another node can be master",
             ctl("status --all", "shows why no node could take over"),
-        ))
-    } else {
-        None
-    }
+        ),
+        Cause::Silent => ("until it answers", most_urgent()),
+        Cause::CatchingUp => ("until it has caught up", most_urgent()),
+        Cause::MasterDamaged => ("until the master's file is repaired", most_urgent()),
+        Cause::Unknown => ("for a reason that only a newer version knows", most_urgent()),
+    };
+    (why.to_owned(), advice)
 }

@@ -2,33 +2,22 @@
 
 use super::{Facts, Finding};
 use crate::admin::render::format_ms_whole;
-use crate::control::{Settings, State};
-use crate::failover::controller::Timing;
+use crate::control::State;
 use crate::next_step::ctl;
 use crate::policy::failed_packs::FailedPacks;
 
 pub(super) fn find_paused_packs(facts: &Facts<'_>) -> Vec<Finding> {
     let view = facts.view;
-    let Ok(state) = State::from_protobuf(view.state.clone()) else { return Vec::new() };
-    let failed = FailedPacks::of(&state);
-    let settings = Settings::of(&state);
-    let is_pack_due =
-        view.fresh_beats().any(|(_, beat)| beat.pack_space.is_some_and(|space| space.is_pack_due));
-    let pack_failed_ms = Timing::default().pack_failed_ms;
-    let (work, pause_ms) = if failed.is_last_a_handover
-        || (is_pack_due && state.packs_on_low_space())
-    {
-        ("Automatic packs and handovers for disk space", failed.pause_for_space_ms(pack_failed_ms))
-    } else if settings.garbage_share != 0 || settings.pack_bytes != 0 {
-        ("Automatic packs", failed.pause_for_garbage_ms(pack_failed_ms))
-    } else {
+    let Some(pause) = view.leaders_report().and_then(|report| report.pack_pause) else {
         return Vec::new();
     };
-    let left_ms =
-        pause_ms.saturating_sub(view.now_wall_us.saturating_sub(failed.last_wall_us) / 1000);
-    if left_ms == 0 || state.pack().is_some() {
-        return Vec::new();
-    }
+    let Ok(state) = State::from_protobuf(view.state.clone()) else { return Vec::new() };
+    let failed = FailedPacks::of(&state);
+    let work = if pause.is_for_space {
+        "Automatic packs and handovers for disk space"
+    } else {
+        "Automatic packs"
+    };
     let why = match failed.count {
         _ if failed.is_last_a_handover => {
             "one master after the other has lacked disk space".to_owned()
@@ -38,7 +27,7 @@ pub(super) fn find_paused_packs(facts: &Facts<'_>) -> Vec<Finding> {
     };
     let text = format!(
         "{work} are paused for another {}, because {why}.",
-        format_ms_whole(left_ms.max(1000))
+        format_ms_whole(pause.left_ms.max(1000))
     );
     let advice =
         ctl("history", "shows the cause; `packmaster ctl pack --wait` does not wait for the pause");

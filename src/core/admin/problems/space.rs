@@ -14,7 +14,7 @@ use crate::policy::commit_space;
 use crate::policy::disk_space::{self, SpaceShortage};
 use crate::policy::failed_packs::FailedPacks;
 use crate::policy::keep::why_was_kept_text;
-use crate::policy::pack_start::{PackFacts, Purpose, SpaceCause};
+use crate::policy::pack_start::{NotForSpace, PackFacts, Purpose, SpaceCause, StartObstacle};
 use crate::types::NodeId;
 
 const DAY_MS: u64 = 86_400_000;
@@ -100,11 +100,17 @@ fn due_pack_not_starting(view: &ClusterView) -> Option<Finding> {
             .filter(|(it, _)| !state.voters().contains(&NodeId(it.id)))
             .find(is_due)?,
     };
-    if !state.paused() {
-        // Whatever else is in the way has a problem of its own.
-        facts.check_start(Purpose::Pack).ok()?;
-    }
-    let (obstacle, advice) = why_not_automatic(view, &state, cause.is_some())?;
+    let (obstacle, advice) =
+        match (facts.check_start(Purpose::Pack), facts.check_pack_for_space_is_due()) {
+            (Err(StartObstacle::Paused), _) => (
+                "the cluster is paused".to_owned(),
+                ctl("resume", "a pack needs an election to finish"),
+            ),
+            // Whatever else is in the way has a problem of its own.
+            (Err(_), _) => return None,
+            (Ok(_), Err(why)) => describe_not_for_space(view, why),
+            (Ok(_), Ok(_)) => describe_failed_packs(&state)?,
+        };
     let name = &member.name;
     let text = match cause {
         Some(SpaceCause::Behind(_)) => {
@@ -121,32 +127,25 @@ fn due_pack_not_starting(view: &ClusterView) -> Option<Finding> {
     Some(Finding::new(text, advice).about(name))
 }
 
-/// Why the leader does not start the pack, and the advice. None if it is about to.
-fn why_not_automatic(
-    view: &ClusterView,
-    state: &State,
-    has_cause: bool,
-) -> Option<(String, NextStep)> {
-    if state.paused() {
-        let advice = ctl("resume", "a pack needs an election to finish");
-        return Some(("the cluster is paused".to_owned(), advice));
-    }
-    if !state.packs_on_low_space() {
-        let knows_setting = |member: &Member| {
-            view.beat(NodeId(member.id)).is_some_and(|beat| beat.command_level >= LOW_SPACE_LEVEL)
-        };
-        let are_upgraded = view.state.members.iter().all(knows_setting);
-        let when = if are_upgraded { "" } else { " once all members are upgraded" };
-        let why = format!(
-            "removes the garbage, and with it the history. To let the cluster do that by itself, run \
-             `packmaster ctl config set {PACK_ON_LOW_SPACE} on`{when}"
-        );
-        return Some((format!("the setting {PACK_ON_LOW_SPACE} is off"), ctl("pack --wait", why)));
-    }
-    if !has_cause {
+fn describe_not_for_space(view: &ClusterView, why: NotForSpace) -> (String, NextStep) {
+    if why == NotForSpace::NoCause {
         let advice = ctl("pack --wait", "frees space now; or enlarge the disk of that node");
-        return Some(("a learner starts a pack only when its disk is full".to_owned(), advice));
+        return ("a learner starts a pack only when its disk is full".to_owned(), advice);
     }
+    let knows_setting = |member: &Member| {
+        view.beat(NodeId(member.id)).is_some_and(|beat| beat.command_level >= LOW_SPACE_LEVEL)
+    };
+    let are_upgraded = view.state.members.iter().all(knows_setting);
+    let when = if are_upgraded { "" } else { " once all members are upgraded" };
+    let why = format!(
+        "removes the garbage, and with it the history. To let the cluster do that by itself, run \
+         `packmaster ctl config set {PACK_ON_LOW_SPACE} on`{when}"
+    );
+    (format!("the setting {PACK_ON_LOW_SPACE} is off"), ctl("pack --wait", why))
+}
+
+/// None if the next attempt may well succeed.
+fn describe_failed_packs(state: &State) -> Option<(String, NextStep)> {
     let failures = FailedPacks::of(state).count;
     (failures >= PACK_FAILURES_BEFORE_WARNING).then(|| {
         let advice =

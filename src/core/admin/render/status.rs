@@ -91,6 +91,14 @@ fn text_below_node_table(
             "pack    cancelled by an election; starts again automatically (asked for by: {who})\n"
         ));
     }
+    if let Some(why) = &report.pack_waits {
+        let label = if status.pack.is_some() || status.pack_again.is_some() {
+            "        it"
+        } else {
+            "pack    is due, and"
+        };
+        out += &format!("{label} waits: {}\n", printable(why));
+    }
     if is_full || status.if_master_died.winner.is_none() {
         out += &failover_forecast_lines(report);
     }

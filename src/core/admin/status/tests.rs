@@ -462,7 +462,20 @@ fn a_pack_is_shown_by_node() {
     view.state.pack = Some(pack);
     let progress =
         PackProgress { generation: 3, phase: "build".into(), permille: 413, ..Default::default() };
-    edit(&mut view, 2).pack = Some(progress);
+    edit(&mut view, 2).pack = Some(progress.clone());
+    assert_eq!(status(&view).pack.unwrap().nodes[2].phase, "waiting", "it has restarted");
+    let rechaining = PackProgress {
+        phase: "rechain".into(),
+        done_bytes: 1000,
+        total_bytes: 9000,
+        bytes_per_s: 500,
+        added_bytes_per_s: 300,
+        ..progress
+    };
+    let mut busy = view.clone();
+    edit(&mut busy, 2).pack = Some(rechaining.clone());
+    assert_eq!(status(&busy).pack.unwrap().nodes[1].seconds_left, Some(40.0));
+    edit(&mut view, 3).pack = Some(rechaining);
     let status = status(&view);
     let pack = status.pack.unwrap();
     assert_eq!((pack.generation, pack.phase.as_str(), pack.dead_objects), (3, "build", Some(40)));

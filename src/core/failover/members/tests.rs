@@ -1,4 +1,5 @@
 use packmaster_proto::control::command::Kind;
+use packmaster_proto::control::member_wait::Cause;
 use packmaster_proto::{control as pb, replication};
 
 use crate::failover::controller::ControllerAction;
@@ -181,4 +182,59 @@ fn no_voter_is_dropped_without_a_witness_or_with_durability_all() {
         fixture.heartbeat_mut(1).absent = vec![2];
         assert_eq!(settle(&mut fixture), [""; 0]);
     }
+}
+
+fn waits(fixture: &mut ControllerFixture) -> Vec<(u64, Cause, u64)> {
+    let waits = fixture.leaders_report().member_waits;
+    waits.iter().map(|wait| (wait.node, wait.cause(), wait.other)).collect()
+}
+
+#[test]
+fn the_leader_reports_what_a_removal_waits_for() {
+    let mut fixture = fixture();
+    assert_eq!(waits(&mut fixture), []);
+    leaves(&mut fixture, 2);
+    assert_eq!(waits(&mut fixture), []);
+    fixture.heartbeat_mut(3).in_step = false;
+    assert_eq!(waits(&mut fixture), [(2, Cause::VoterBehind, 3)]);
+    fixture.beats.remove(&NodeId(3));
+    assert_eq!(waits(&mut fixture), [(2, Cause::VoterAbsent, 3)]);
+}
+
+#[test]
+fn a_change_waits_for_one_pack_and_not_for_the_next() {
+    let mut fixture = fixture();
+    fixture.start_pack();
+    leaves(&mut fixture, 2);
+    assert_eq!(waits(&mut fixture), [(2, Cause::Pack, 0)]);
+    fixture.ok(Kind::PackCancel(pb::PackCancel { generation: 2, ..Default::default() }));
+    fixture.start_pack();
+    let holding = pb::SpaceReport { holds_commits: true, ..Default::default() };
+    fixture.heartbeat_mut(1).pack_space = Some(holding);
+    assert_eq!(waits(&mut fixture), [(2, Cause::Pack, 0)], "commits wait for this one");
+    fixture.heartbeat_mut(1).pack_space = None;
+    let decisions = fixture.decide();
+    assert!(
+        matches!(&decisions[..], [ControllerAction::Propose(Kind::Fence(fence))] if fence.voters == [1, 3]),
+        "{decisions:?}"
+    );
+}
+
+#[test]
+fn automatic_packs_that_follow_each_other_leave_a_joiner_time_to_catch_up() {
+    let mut fixture = fixture();
+    fixture.apply_setting("pack.bytes", "1000");
+    fixture.apply_setting("pack.min_distance", "0s");
+    fixture.start_pack();
+    fixture.ok(Kind::PackCancel(pb::PackCancel { generation: 2, ..Default::default() }));
+    fixture.decide();
+    add(&mut fixture, 4, "voter");
+    fixture.heartbeat_mut(1).tail_bytes = 1000;
+    fixture.advance_us(600_000_000);
+    assert!(fixture.leaders_report().pack_waits.starts_with("n4 is catching up"));
+    fixture.heartbeat_mut(4).outrun = Some(pb::Outrun::default());
+    assert_eq!(fixture.leaders_report().pack_waits, "", "it cannot catch up");
+    fixture.heartbeat_mut(4).outrun = None;
+    fixture.advance_us(3_000_000_000);
+    assert_eq!(fixture.leaders_report().pack_waits, "", "it has had an hour");
 }

@@ -2,8 +2,11 @@
 //!
 //! The heartbeats and the history decide, so a change of the leader neither repeats nor delays the pack.
 
-use packmaster_proto::control::{Beat, Reason};
+use packmaster_proto::control::Reason;
 
+use super::next::DuePack;
+use super::switch::is_ready;
+use super::wait::PackWait;
 use crate::control::{AUTOMATIC, Pack, Requester};
 use crate::failover::controller::{Controller, ControllerAction, ControllerView, member_name};
 use crate::policy::disk_space;
@@ -12,57 +15,54 @@ use crate::policy::pack_start::{self, Purpose, SpaceCause, Start};
 use crate::types::{NodeId, bytes_text};
 
 impl Controller {
-    /// Starts a pack if disk space calls for one. Returns true if it did.
-    pub(super) fn start_pack_if_space_is_low(
-        &mut self,
-        view: &ControllerView<'_>,
-        out: &mut Vec<ControllerAction>,
-    ) -> bool {
-        if !view.state.packs_on_low_space() || mutant!(NoPackOnLowSpace) {
-            return false;
-        }
+    /// None unless disk space calls for a pack, and the setting allows that.
+    pub(super) fn pack_for_space(&mut self, view: &ControllerView<'_>) -> Option<DuePack> {
         let facts = view.pack_facts();
-        let Some(cause) = facts.space_cause() else { return false };
-        let Ok(start) = facts.check_start(Purpose::Pack) else { return false };
-        let is_at_once = view.state.pack_again().is_none() && start == Start::Now;
-        // A pack that frees little for the sake of one node must not keep the others busy.
-        let master = view.state.master().and_then(|(master, _)| view.heartbeat(master)?.pack_space);
-        let frees_little = master.is_some_and(|space| !space.would_pack_help);
-        if matches!(cause, SpaceCause::Behind(_))
-            && frees_little
-            && !self.is_pause_between_packs_over(view)
-        {
-            return false;
-        }
-        let may_begin = (is_at_once || self.is_master_open_long_enough(view))
-            && !self.pack_scheduler.pause.delays_work_for_space(view);
-        if may_begin {
-            let asked_by = Requester::Cluster(Some(&cause_text(view, cause))).to_string();
-            self.start_pack(view, start, asked_by, out);
-        }
-        may_begin
+        let cause = facts.check_pack_for_space_is_due().ok()?;
+        let mut check = || {
+            let start = facts.check_start(Purpose::Pack)?;
+            // A pack that frees little for the sake of one node must not keep the others busy.
+            let master =
+                view.state.master().and_then(|(master, _)| view.heartbeat(master)?.pack_space);
+            if matches!(cause, SpaceCause::Behind(_))
+                && master.is_some_and(|it| !it.would_pack_help)
+            {
+                self.check_distance_from_last_pack(view)?;
+            }
+            if view.state.pack_again().is_some() || start != Start::Now {
+                self.check_master_is_settled(view)?;
+            }
+            if self.pack_scheduler.pause.delays_work_for_space(view) {
+                return Err(PackWait::AfterFailures);
+            }
+            Ok(start)
+        };
+        let start = check();
+        Some(DuePack {
+            asked_by: Requester::Cluster(Some(&cause_text(view, cause))).to_string(),
+            start,
+        })
     }
 
-    /// Does nothing if none of the successors can take over at present.
     pub(super) fn hand_over_for_pack(
         &mut self,
         view: &ControllerView<'_>,
-        successors: &[NodeId],
+        target: NodeId,
         out: &mut Vec<ControllerAction>,
     ) {
         let Some((master, _)) = view.state.master() else { return };
-        let is_fit = |id, _: &Beat| successors.contains(&id);
-        let Some(target) = view.best_successor_where(master, is_fit) else { return };
         let why = format!("{} has no disk space for the pack", member_name(view, master));
-        self.start_election(
-            view,
-            Reason::Promote,
-            Some(target),
-            AUTOMATIC,
-            &room_handover_reason(&why),
-            out,
-        );
+        let why = room_handover_reason(&why);
+        self.start_election(view, Reason::Promote, Some(target), AUTOMATIC, &why, out);
     }
+}
+
+/// None if none of the successors can take over at present.
+pub(super) fn successor_for_pack(
+    view: &ControllerView<'_>,
+    successors: &[NodeId],
+) -> Option<NodeId> {
+    view.best_successor_where(view.state.master()?.0, |id, _| successors.contains(&id))
 }
 
 fn cause_text(view: &ControllerView<'_>, cause: SpaceCause) -> String {
@@ -96,7 +96,7 @@ pub(super) fn successor_of_master_without_room(
         return None;
     }
     view.best_successor_where(master, |id, beat| {
-        pack.ready.contains(&id) && pack_start::may_take_over(view.state, id, beat)
+        is_ready(view, pack, id) && pack_start::may_take_over(view.state, id, beat)
     })
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use packmaster_proto::control as pb;
 use serde::{Deserialize, Serialize};
 
 use crate::failover::controller::ControllerView;
@@ -16,6 +17,8 @@ pub(in crate::failover) struct PackPause {
     last_failure: Option<(u64, Now)>,
     /// The greatest capacity with which each voter has failed. So space that comes and goes ends only one pause.
     tried_capacities: BTreeMap<NodeId, u64>,
+    /// What the pause has held back in the last decision.
+    last_delay: Option<pb::PackPause>,
 }
 
 impl PackPause {
@@ -25,14 +28,32 @@ impl PackPause {
         let master = view.state.master().and_then(|(master, _)| view.heartbeat(master)?.pack_space);
         let do_commits_wait =
             master.is_some_and(|space| space.holds_commits) && failed.is_next_pack_awaited();
-        !do_commits_wait
-            && self.is_running(failed, failed.pause_for_space_ms(view.timing.pack_failed_ms), view)
+        let pause_ms = failed.pause_for_space_ms(view.timing.pack_failed_ms);
+        let left_ms = if do_commits_wait { None } else { self.left_ms(failed, pause_ms, view) };
+        self.note_delay(left_ms, true)
     }
 
     /// Whether any other automatic pack must wait.
     pub(super) fn delays_other_packs(&mut self, view: &ControllerView<'_>) -> bool {
         let failed = FailedPacks::of(view.state);
-        self.is_running(failed, failed.pause_for_garbage_ms(view.timing.pack_failed_ms), view)
+        let left_ms =
+            self.left_ms(failed, failed.pause_for_garbage_ms(view.timing.pack_failed_ms), view);
+        self.note_delay(left_ms, false)
+    }
+
+    pub(super) fn last_delay(&self) -> Option<pb::PackPause> {
+        self.last_delay
+    }
+
+    pub(super) fn forget_delay(&mut self) {
+        self.last_delay = None;
+    }
+
+    /// Returns whether there is a delay. Work for space is asked about first, and its pause is the shorter one.
+    fn note_delay(&mut self, left_ms: Option<u64>, is_for_space: bool) -> bool {
+        self.last_delay =
+            self.last_delay.or(left_ms.map(|left_ms| pb::PackPause { left_ms, is_for_space }));
+        left_ms.is_some()
     }
 
     /// A pack or a handover begins.
@@ -49,22 +70,25 @@ impl PackPause {
         self.last_failure.get_or_insert((failed.last_number, now)).1
     }
 
-    fn is_running(
+    /// None if the pause is over.
+    fn left_ms(
         &mut self,
         failed: FailedPacks,
         pause_ms: u64,
         view: &ControllerView<'_>,
-    ) -> bool {
+    ) -> Option<u64> {
         if failed.count == 0 {
-            return false;
+            return None;
         }
         if self.tried_capacities.is_empty() {
             self.record_capacities(view);
         }
         let seen = self.first_seen(failed, view.now);
         let before_ms = seen.wall_us.saturating_sub(failed.last_wall_us) / 1000;
-        before_ms.saturating_add(view.now.since_ms(seen)) < pause_ms
-            && (!self.has_voter_gained_room(view) || mutant!(PauseOutlastsNewRoom))
+        let left_ms = pause_ms.saturating_sub(before_ms.saturating_add(view.now.since_ms(seen)));
+        let is_running =
+            left_ms > 0 && (!self.has_voter_gained_room(view) || mutant!(PauseOutlastsNewRoom));
+        is_running.then_some(left_ms)
     }
 
     fn record_capacities(&mut self, view: &ControllerView<'_>) {

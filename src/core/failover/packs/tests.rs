@@ -1,9 +1,10 @@
 //! Tests of the leader's decisions about packs: each sets the state and the heartbeats, and checks what follows.
 
-use packmaster_proto::control as pb;
+use packmaster_proto::control::{self as pb, DamageContent, PackStart, Reason};
 
 use super::super::fixture::{ControllerFixture, bytes20};
 use super::*;
+use crate::policy::pack_start::{Purpose, Start};
 
 const HOUR_US: u64 = 3_600_000_000;
 
@@ -32,17 +33,24 @@ impl ControllerFixture {
         self.ok(Kind::PackStart(start));
     }
 
-    fn seal(&mut self) {
+    pub(crate) fn seal(&mut self) {
         let cut_chain = bytes20(9);
         self.ok(Kind::PackSeal(pb::PackSeal { generation: 2, cut_chain, ..Default::default() }));
     }
 
     fn ready(&mut self, node: u64) {
         self.built(node, 7);
-        self.ok(Kind::PackReady(pb::PackReady { generation: 2, node, ..Default::default() }));
+        self.says_ready(node, 7);
     }
 
-    fn built(&mut self, node: u64, base: u8) {
+    fn says_ready(&mut self, node: u64, base: u8) {
+        self.ok(Kind::PackReady(pb::PackReady { generation: 2, node, ..Default::default() }));
+        let progress = reported_progress(self, "ready", 0);
+        self.heartbeat_mut(node).pack =
+            progress.map(|it| pb::PackProgress { base_hash: bytes20(base), ..it });
+    }
+
+    pub(crate) fn built(&mut self, node: u64, base: u8) {
         let base_hash = bytes20(base);
         let base = pb::PackBase { generation: 2, base_hash, node, ..Default::default() };
         self.ok(Kind::PackBase(base));
@@ -476,7 +484,7 @@ fn the_master_builds_to_settle_a_disagreement_even_if_it_should_hand_over() {
     fixture.built(2, 8);
     fixture.advance_us(200_000);
     assert_eq!(fixture.turns(), [2], "it goes on to be ready");
-    fixture.ok(Kind::PackReady(pb::PackReady { generation: 2, node: 2, ..Default::default() }));
+    fixture.says_ready(2, 8);
     assert_eq!(fixture.turns(), [3]);
     fixture.built(3, 7);
     fixture.advance_us(200_000);
@@ -485,7 +493,7 @@ fn the_master_builds_to_settle_a_disagreement_even_if_it_should_hand_over() {
     fixture.advance_us(200_000);
     assert_eq!(fixture.turns(), [3], "its base is the agreed one now");
     for node in [3, 1] {
-        fixture.ok(Kind::PackReady(pb::PackReady { generation: 2, node, ..Default::default() }));
+        fixture.says_ready(node, 7);
     }
     fixture.fails(2, "failed: outvoted");
     let decisions = fixture.decide();
@@ -549,4 +557,69 @@ fn a_restarted_pack_ignores_reports_about_the_earlier_one() {
     fixture.start_pack();
     fixture.seal();
     assert_eq!(fixture.turns(), [2], "nobody has failed in this one, and nobody was told");
+}
+
+impl ControllerFixture {
+    /// Decides, and returns what the leader reports afterwards.
+    pub(crate) fn leaders_report(&mut self) -> NodeReport {
+        self.decide();
+        let mut report = NodeReport::default();
+        self.controller.report_waits(&mut report);
+        report
+    }
+
+    fn is_fencing(&mut self) -> bool {
+        self.controller.on_state_changed();
+        matches!(&self.decide()[..], [ControllerAction::Propose(Kind::Fence(_))])
+    }
+}
+
+fn all_are_ready() -> ControllerFixture {
+    let mut fixture = ControllerFixture::new();
+    fixture.start_pack();
+    fixture.seal();
+    (1..=3).for_each(|node| fixture.ready(node));
+    fixture
+}
+
+#[test]
+fn a_node_that_has_restarted_is_no_longer_ready_and_gets_another_turn() {
+    let mut fixture = all_are_ready();
+    fixture.fails(3, "wait");
+    assert_eq!(fixture.turns(), [3]);
+    fixture.advance_us(10_000_000);
+    assert!(fixture.is_fencing(), "the others are a majority, and it makes no progress");
+    fixture.fails(2, "wait");
+    fixture.advance_us(10_000_000);
+    assert!(!fixture.is_fencing(), "the state alone makes no majority");
+    assert!(fixture.leaders_report().pack_waits.contains("has made no progress"));
+}
+
+#[test]
+fn a_lag_delays_the_switch_only_if_the_switch_leaves_a_voter_out() {
+    let mut fixture = all_are_ready();
+    fixture.set_needs_ms(2, 3000);
+    fixture.set_needs_ms(3, 3000);
+    assert!(fixture.is_fencing(), "commits wait for one of them in any case");
+    fixture.fails(3, "failed: its disk");
+    assert!(fixture.leaders_report().pack_waits.starts_with("the switch needs n2"));
+    fixture.set_needs_ms(2, 100);
+    assert!(fixture.is_fencing());
+}
+
+#[test]
+fn the_leader_reports_why_a_pack_does_not_start() {
+    let mut fixture = due();
+    fixture.apply_setting("pack.hours", "22-3");
+    assert!(fixture.leaders_report().pack_waits.contains("pack.hours"));
+    fixture.apply_setting("pack.hours", "3-4");
+    fixture.start_pack();
+    fixture.cancel();
+    let report = fixture.leaders_report();
+    assert_eq!(report.pack_pause, Some(pb::PackPause { left_ms: 600_000, is_for_space: false }));
+    fixture.advance_us(600_000_000);
+    let report = fixture.leaders_report();
+    assert!(report.pack_pause.is_none() && report.pack_waits.contains("pack.min_distance"));
+    fixture.heartbeat_mut(1).garbage_bytes = 0;
+    assert_eq!(fixture.leaders_report().pack_waits, "", "no pack is due");
 }

@@ -15,6 +15,7 @@
 //! needs the thing owns them. The other modules are what the owners share (`shared`), or have no state.
 
 mod attempts;
+mod awaited;
 mod base_fetch;
 mod discarded_base;
 mod fetch_server;
@@ -40,6 +41,7 @@ use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
 
 use self::attempts::UnwrittenBases;
+use self::awaited::Waiters;
 use self::base_fetch::{BaseFetch, BaseFetchInput};
 use self::discarded_base::DiscardedBases;
 use self::fetch_server::FileServer;
@@ -51,9 +53,9 @@ pub use self::rebase::outdated_file::{EMPTIED, prepare_at_start};
 use self::shared::Shared;
 use self::space::DiskSpace;
 use self::tail_fetch::TailFetchInput;
-use crate::control::{Refusal, Requester};
+use crate::control::Refusal;
 use crate::node::state::{
-    CompleteNextFile, Context, GenerationJob, HandlerResult, JobDone, MastershipInfo,
+    CompleteNextFile, Context, GenerationJob, HandlerResult, JobDone, JobPurpose, MastershipInfo,
     NextGenerationFile, ServedFile, VisibleExtent, WaitingCommits, local_file, members,
 };
 use crate::pack::JobOutcome;
@@ -133,7 +135,7 @@ impl GenerationHandler {
         self.step_base_fetch(BaseFetchInput::Poll, cx);
         self.pack.end_restore_pause_if_over(&self.shared, cx);
         if !self.pack.is_getting_restore_base()
-            && !self.shared.old_files.must_own_file_stay(cx)
+            && !self.shared.old_files.is_leftover_undecided()
             && self.rebase.poll_pause(&mut self.shared, cx)
         {
             let written_bytes = self.space.new_file_bytes();
@@ -154,8 +156,19 @@ impl GenerationHandler {
     /// Removes the files that need not be kept, and those whose space is needed.
     pub fn poll_old_files_and_space(&mut self, waiting: WaitingCommits, cx: &mut Context) {
         let is_rebasing_or_fetching = self.is_rebasing_or_fetching();
+        let names_in_work = |cx: &Context| {
+            let fetch = self.pack.restore_fetch().or(self.rebase.base_fetch());
+            let next = cx.file.next_file().map(|next| next.name().to_owned());
+            let names = [
+                self.pack.name_in_work(),
+                self.rebase.name_in_work(),
+                fetch.map(BaseFetch::name),
+                next,
+            ];
+            names.into_iter().flatten().collect()
+        };
         let Shared { old_files, discarded_bases, .. } = &mut self.shared;
-        old_files.scan_and_prune(is_rebasing_or_fetching, discarded_bases, cx);
+        old_files.scan_and_prune(is_rebasing_or_fetching, names_in_work, discarded_bases, cx);
         self.space.poll(waiting, self.pack.is_writing_new_file(), old_files, cx);
     }
 
@@ -356,37 +369,29 @@ impl GenerationHandler {
 
     // ---- jobs ----
 
-    /// The jobs of a mark or a pack that holds back commits, and of a rebase, since that pack may need this node. A
-    /// pack of a damaged file holds back the backups. Also the jobs that would not gain on the clients otherwise.
-    pub fn urgent_jobs(&self, cx: &Context) -> Vec<u64> {
-        let mut jobs = self
-            .pack
-            .running_jobs()
-            .chain(self.space.mark_job())
-            .chain(self.rebase.build_job())
-            .chain(cx.file.next_file().and_then(NextGenerationFile::running_job))
-            .chain(self.base_fetch().and_then(BaseFetch::verifying_job))
-            .peekable();
-        let is_urgent = jobs.peek().is_some()
-            && (self.space.are_commits_held(cx) || local_file::is_damage_only_garbage(cx));
-        let chasing = [
-            self.pack.losing_mark_job(),
-            cx.file.next_file().and_then(NextGenerationFile::urgent_job),
-        ];
-        jobs.filter(|_| is_urgent && !mutant!(UrgentJobStarves))
-            .chain(chasing.into_iter().flatten())
+    /// The jobs that commits wait for, and those of a pack of a damaged file, which holds back the backups. Also the
+    /// jobs that would not catch up with the clients otherwise.
+    pub fn urgent_jobs(&self, has_waiting_client: bool, cx: &Context) -> Vec<u64> {
+        let removes_damage = |(_, purpose): &(u64, JobPurpose)| {
+            use GenerationJob::{BaseFetch, Mark, NewBase, Rechain};
+            matches!(purpose, JobPurpose::Generations(Mark | NewBase | Rechain | BaseFetch))
+                && local_file::is_damage_only_garbage(cx)
+                && !mutant!(UrgentJobStarves)
+        };
+        awaited::awaited_jobs(self.waiters(has_waiting_client, cx), cx)
+            .chain(cx.jobs.running().filter(removes_damage).map(|(job, _)| job))
+            .chain(self.pack.losing_mark_job())
+            .chain(cx.file.next_file().and_then(NextGenerationFile::urgent_job))
             .collect()
     }
 
-    /// The setting `pack.rate`, or 0 for no limit while commits wait for work that nobody has asked for.
-    pub fn job_rate(&self, cx: &Context) -> u64 {
-        let is_automatic = || {
-            cx.control
-                .pack()
-                .is_none_or(|pack| matches!(Requester::of(&pack.asked_by), Requester::Cluster(_)))
-        };
-        let is_lifted = cx.settings.rate != 0 && self.space.are_commits_held(cx) && is_automatic();
-        if is_lifted && !mutant!(AwaitedJobThrottled) { 0 } else { cx.settings.rate }
+    /// The setting `pack.rate`, or 0 for no limit while commits wait for a job.
+    pub fn job_rate(&self, has_waiting_client: bool, cx: &Context) -> u64 {
+        awaited::job_rate(self.waiters(has_waiting_client, cx), cx)
+    }
+
+    fn waiters(&self, has_own_client: bool, cx: &Context) -> Waiters {
+        Waiters::new(self.space.are_commits_held(cx), has_own_client)
     }
 
     /// A job has ended. The pack, rebase or fetch that started it may have ended before.

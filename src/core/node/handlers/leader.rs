@@ -90,6 +90,7 @@ impl ControllerRunner {
 
     pub(in crate::node) fn fill_node_report(&self, report: &mut NodeReport) {
         report.promote = self.controller.promote_progress();
+        self.controller.report_waits(report);
         let obstacle = self.controller.why_slow_master_stays();
         report.slow_master_stays = obstacle.map(|why| why.to_string()).unwrap_or_default();
     }

@@ -32,7 +32,7 @@ use crate::node::state::{
     voter,
 };
 use crate::pack::{Job, JobOutcome, JobResult};
-use crate::policy::disk_space::FREE_BYTES_MIN;
+use crate::policy::disk_space::needed_for_extra_file;
 use crate::policy::eligible;
 use crate::policy::retry_pause::RetryPause;
 use crate::shelf::damage::reconstruct::ReconstructOutcome::{Merged, Saved, Sums};
@@ -442,7 +442,7 @@ impl FileReconstructor {
 /// Starts to write verified blocks to the current file. None if there are no blocks, or no space to keep the old ones.
 fn start_writing_patches(blocks: Patches, cx: &mut Context) -> Option<ReconstructionStage> {
     let free = cx.setup.disk.free_bytes().unwrap_or(u64::MAX);
-    if blocks.is_empty() || free < blocks.len() as u64 * CHECK_BLOCK + FREE_BYTES_MIN {
+    if blocks.is_empty() || free < needed_for_extra_file(blocks.len() as u64 * CHECK_BLOCK) {
         return None;
     }
     let shelf = cx.file.shelf();

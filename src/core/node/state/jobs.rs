@@ -76,6 +76,10 @@ impl Jobs {
         self.running_purposes.contains_key(&job)
     }
 
+    pub fn running(&self) -> impl Iterator<Item = (u64, JobPurpose)> {
+        self.running_purposes.iter().map(|(job, purpose)| (*job, *purpose))
+    }
+
     /// Forgets a job that has ended, and returns why it was started; None if it was cancelled.
     pub fn end_job(&mut self, job: u64) -> Option<JobPurpose> {
         self.running_purposes.remove(&job)

@@ -39,6 +39,7 @@ use crate::shelf::transaction::{
     CHAIN_RECORD_LEN, SEAL_RECORD_LEN, TransactionKind, TxMeta, parse_chain_record,
 };
 use crate::shelf::{ScanResumePoint, ShelfError};
+use crate::storage::disk_space::needed_for_extra_file;
 use crate::storage::{BlockSums, Disk, DiskError, DiskFile};
 use crate::types::{Chain, Tip};
 
@@ -49,9 +50,6 @@ pub(crate) const UNFINISHED_INDEX_NAME: &str = "index.new";
 pub const INDEX_BYTES_MIN: u64 = 64 << 20;
 
 const MAGIC: &[u8; 8] = b"PMINDEX1";
-
-/// An index is not written if it would leave less space for commits, in bytes.
-const FREE_BYTES_LEFT_MIN: u64 = 64 << 20;
 
 /// Describes an index on the disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -95,7 +93,7 @@ pub(in crate::shelf) fn write(
     let mut oids = shelf.index().oids_after_base();
     oids.optimize();
     let entries = oids.len() + shelf.transaction_ends().len() as u64;
-    let needed = 24 * entries + tip.offset / 128 + FREE_BYTES_LEFT_MIN;
+    let needed = needed_for_extra_file(24 * entries + tip.offset / 128);
     let free = disk.free_bytes()?;
     if free < needed {
         return Err(DiskError::NoSpace { what: format!("write {INDEX}"), needed, free }.into());

@@ -49,9 +49,9 @@ impl IndexWriter {
         self.loader_and_start_offset.as_ref().map_or(0, |(loader, from)| loader.bytes_read() - from)
     }
 
-    /// By how much the job has gained on the end of the file. Only this counts against its rate.
-    pub(crate) fn gained_bytes(&self) -> u64 {
-        self.moved().saturating_sub(self.added_bytes)
+    /// By how much the data file has grown beyond the prefix.
+    pub(crate) fn added_bytes(&self) -> u64 {
+        self.added_bytes
     }
 
     /// The part of the prefix that is indexed, in thousandths.

@@ -6,10 +6,14 @@ use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use packmaster_core::admin::{data_reply, done_reply, refusal};
+use packmaster_core::delays::FREE_SPACE_EVERY_MS;
 use packmaster_core::storage::Disk;
+use packmaster_core::storage::disk_space::{FREE_BYTES_MIN, needed_for_extra_file};
 use packmaster_core::storage::task::upload_name;
+use packmaster_core::types::bytes_text;
 use packmaster_proto::admin::{AdminReply, PlanRestore, RefusalCode, Upload};
 use tokio::runtime::Handle;
 
@@ -19,7 +23,9 @@ use crate::bound_fs;
 use crate::disk::private::create_file;
 use crate::system::lock;
 
-const UPLOAD_FREE_DISK_BYTES_MIN: u64 = 256 << 20;
+/// An upload waits this long for space. The node releases older files when it next measures its disk.
+const SPACE_AWAITED: Duration = Duration::from_millis(3 * FREE_SPACE_EVERY_MS);
+const SPACE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The results of this many plans are kept, for administrators who ask at the same time.
 const CACHED_PLANS_MAX: usize = 4;
 
@@ -92,12 +98,11 @@ impl RestoreHandler {
         if upload.data.is_empty() {
             return fs::remove_file(path);
         }
-        let space = rustix::fs::statvfs(&*directory)?;
-        if crate::disk::free_space::available_bytes(&space) < UPLOAD_FREE_DISK_BYTES_MIN {
-            return Err(io::ErrorKind::StorageFull.into());
-        }
-        let mut file = if upload.offset == 0 {
+        if upload.offset == 0 {
             self.remove_uploaded_files();
+        }
+        self.await_space_for(upload)?;
+        let mut file = if upload.offset == 0 {
             create_file(&path)?
         } else {
             fs::OpenOptions::new().append(true).open(&path)?
@@ -106,6 +111,24 @@ impl RestoreHandler {
             return Err(io::Error::other("a part of the upload is missing"));
         }
         file.write_all(&upload.data)
+    }
+
+    fn await_space_for(&self, upload: &Upload) -> io::Result<()> {
+        let needed = needed_for_extra_file(upload.data.len() as u64);
+        let began = Instant::now();
+        while self.disk.free_bytes().map_err(io::Error::other)? < needed {
+            if began.elapsed() >= SPACE_AWAITED {
+                let why = format!(
+                    "the disk has room for only {} of it, since {} must stay free for commits. Free up space on that \
+                     disk, and run the command again",
+                    bytes_text(upload.offset),
+                    bytes_text(FREE_BYTES_MIN)
+                );
+                return Err(io::Error::new(io::ErrorKind::StorageFull, why));
+            }
+            std::thread::sleep(SPACE_POLL_INTERVAL);
+        }
+        Ok(())
     }
 
     fn remove_uploaded_files(&self) {

@@ -168,7 +168,7 @@ impl World {
     }
 
     fn is_upheaval_excused(&self) -> bool {
-        let (master, course) = (self.last_master(), &self.options.course);
+        let master = self.last_master();
         let data_nodes = || 0..self.options.data_nodes();
         let may_be_dropped = |node| {
             let rate = self.disk_rate(node).min(self.link_rate((master, node)));
@@ -176,14 +176,11 @@ impl World {
             self.is_hindered(node)
                 && 2 * us(self.load().commit_bytes_max(), rate) >= DROPPED_AFTER_US
         };
-        let has_hardships = !course.slowdowns.is_empty() || !course.outages.is_empty();
         self.is_down(master)
             // The voters change.
             || (self.options.witness && data_nodes().any(|node| self.is_down(node) || may_be_dropped(node)))
             // The master may hand over.
             || self.disk_rate(master) < 2 * self.load().bytes_per_s
-            // Exception: a switch may cancel its own pack if a node is not ready in time.
-            || (has_hardships && self.ledger.is_packing() && data_nodes().any(|node| self.is_hindered(node)))
     }
 
     // ---- small commits ----

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use super::SECOND_US;
 use crate::physics::ThroughputLimits;
-use crate::switches::{Ending, Outage, Part, Place, Slowdown};
+use crate::switches::{Ending, Outage, Part, Place, Restart, Slowdown};
 use crate::world::{Event, World};
 
 /// Within this time of its start, a process has connected to the others, and they know that.
@@ -44,6 +44,10 @@ pub(super) struct Hardships {
     hindered: BTreeMap<usize, Hindrance>,
     /// What was committed at the last look.
     committed_seq: u64,
+    /// Those that have not happened yet.
+    restarts: Vec<Restart>,
+    /// When a process has last ended.
+    pub(super) ended_at_us: u64,
     /// When the last one ends.
     pub(super) end_us: u64,
 }
@@ -54,6 +58,7 @@ impl World {
         let periods = course.slowdowns.iter().map(|slowdown| &slowdown.during_us);
         let periods = periods.chain(course.outages.iter().map(|outage| &outage.during_us));
         self.busy.hardships.end_us = self.now + periods.map(|period| period.end).max().unwrap_or(0);
+        self.busy.hardships.restarts = course.restarts;
         for slowdown in course.slowdowns {
             self.at(slowdown.during_us.start, Event::Hardship(HardshipEvent::Slowdown(slowdown)));
         }
@@ -90,12 +95,28 @@ impl World {
 
     // ---- outages ----
 
+    pub(super) fn restart_nodes_in_their_phases(&mut self) {
+        for restart in std::mem::take(&mut self.busy.hardships.restarts) {
+            let host = self.host_at(restart.place);
+            match host.filter(|host| self.ledger.says(*host).phase == restart.phase) {
+                Some(host) => {
+                    let end_us = self.now + restart.down_us + SETTLED_US;
+                    self.busy.hardships.end_us = self.busy.hardships.end_us.max(end_us);
+                    self.count("restart in a phase of a pack under load");
+                    self.end_process(host, restart.ending, restart.down_us);
+                }
+                None => self.busy.hardships.restarts.push(restart),
+            }
+        }
+    }
+
     pub(super) fn end_process(&mut self, host: usize, ending: Ending, down_us: u64) {
         if self.hosts.get(host).is_some_and(|host| host.process.is_none() || host.stopping) {
             return;
         }
         self.trace.line(format_args!("FAULT {ending:?} of host {} for {down_us} us", host + 1));
         self.busy.catch_up.hardship_at_us = self.now;
+        self.busy.hardships.ended_at_us = self.now;
         self.busy.hardships.hindered.insert(host, Hindrance::Down { at_us: self.now });
         self.note_excuses();
         if let Some(proxy) = host.checked_sub(self.hosts.len()) {

@@ -1,5 +1,6 @@
 //! The clients of the busy world. One stores much, in commits of one size, and another makes small commits. They use
-//! the master, or the proxies if there are any. A reader then shares a proxy with the bulk writer.
+//! the master, or the proxies if there are any. A reader then shares a proxy with the bulk writer. A further client of
+//! the master changes a tree of objects, and links garbage again.
 
 use packmaster_proto::admin::ConfigSet;
 use packmaster_proto::admin::admin_request::Verb;
@@ -20,11 +21,17 @@ const ANSWERS_PER_COMMIT: u64 = 3;
 const COMMIT_US: u64 = 8000;
 const SMALL_WRITER_REST_US: u64 = 60_000;
 const READER_REST_US: u64 = 100_000;
+const TREE_WRITER_REST_US: u64 = 100_000;
+/// The commits with which the tree grows before the load begins.
+const FIRST_TREE_COMMITS: u64 = 150;
+/// About the size of the tree's live objects at most.
+const TREE_BYTES: u64 = 16_000;
 
 #[derive(Clone, Copy)]
 pub(super) struct Load {
     pub(super) bulk_writer: usize,
     pub(super) small_writer: usize,
+    tree_writer: usize,
     pub(super) commit_bytes: u64,
     /// By how much the file grows in a second while nothing is slow.
     pub(super) bytes_per_s: u64,
@@ -42,6 +49,7 @@ impl World {
     pub(super) fn start_load(&mut self, work: BusyWork) {
         let master = self.last_master();
         self.store_live_objects(master);
+        let tree_writer = self.grow_tree(master);
         let is_slow = work == BusyWork::PackAtLowRate;
         let sizes = &COMMIT_BYTES[..if is_slow { 3 } else { 4 }];
         let commit_bytes =
@@ -57,7 +65,7 @@ impl World {
         if self.options.proxies > 0 {
             self.add_reader(bulk_home);
         }
-        let load = Load { bulk_writer, small_writer, commit_bytes, bytes_per_s: 0 };
+        let load = Load { bulk_writer, small_writer, tree_writer, commit_bytes, bytes_per_s: 0 };
         self.busy.load = Some(load);
         self.busy.are_processors_busy = work == BusyWork::PackOnBusyProcessors;
         if is_slow {
@@ -92,16 +100,17 @@ impl World {
     /// A writer whose node has died connects to the master, as soon as there is one.
     pub(super) fn move_writers_from_dead_node(&mut self) {
         let (load, master) = (self.load(), self.last_master());
-        for writer in [load.bulk_writer, load.small_writer] {
+        for writer in [load.bulk_writer, load.small_writer, load.tree_writer] {
             let client = &mut self.clients[writer];
-            if client.connection.is_none() && self.options.proxies == 0 {
+            if client.connection.is_none() && (self.options.proxies == 0 || client.works_on_tree) {
                 client.probing = Some(master);
             }
         }
     }
 
     pub(super) fn bytes_to_keep(&self) -> u64 {
-        (COUNTERS - FIRST_LIVE_COUNTER) as u64 * self.live_object_bytes() + self.load().commit_bytes
+        let counters_bytes = (COUNTERS - FIRST_LIVE_COUNTER) as u64 * self.live_object_bytes();
+        counters_bytes + TREE_BYTES + self.load().commit_bytes
     }
 
     /// With a low rate, a large database would only make the run long.
@@ -119,6 +128,18 @@ impl World {
             });
             self.clients[client].quiet = true;
         }
+    }
+
+    /// Returns the client that goes on changing the tree.
+    pub(in crate::world) fn grow_tree(&mut self, home: usize) -> usize {
+        let index = self.add_probe(home);
+        (self.clients[index].works_on_tree, self.clients[index].pace) =
+            (true, Some(Pace::default()));
+        self.until(self.now + 30 * SECOND_US, |world| {
+            world.clients[index].commits_here >= FIRST_TREE_COMMITS
+        });
+        self.clients[index].rest_us = TREE_WRITER_REST_US;
+        index
     }
 
     fn add_steady_client(&mut self, home: usize, counter: usize, rest_us: u64) -> usize {

@@ -166,7 +166,8 @@ impl World {
     }
 
     fn may_lose_requests(&self) -> bool {
-        self.busy.excuses.has_upheaval || !self.options.course.outages.is_empty()
+        let course = &self.options.course;
+        self.busy.excuses.has_upheaval || !course.outages.is_empty() || !course.restarts.is_empty()
     }
 
     fn request_pack(&mut self) {

@@ -44,6 +44,11 @@ impl Scenario {
         problems.any(|problem| problem.code == code && problem.subject == Some(name_of(subject)))
     }
 
+    /// The status of a running node, as `ctl status --output json` prints it.
+    pub fn status_json(&self, asked: usize) -> serde_json::Value {
+        serde_json::to_value(self.world.read_status(asked)).expect("a status is JSON")
+    }
+
     pub fn says_ready(&self, node: usize) -> bool {
         self.world.read_status(node).is_some_and(|report| is_ready(&report.status).is_ok())
     }

@@ -1,7 +1,7 @@
 //! Clients that never pause, and disks that are too slow for them. Sizes and rates are those of production.
 
 use super::{Scenario, Setup};
-use crate::client::COUNTERS;
+use crate::client::{COUNTERS, Pace};
 use crate::physics::{SCALE, ThroughputLimits, mb, us};
 use crate::switches::Part;
 
@@ -40,6 +40,20 @@ impl Scenario {
             client.rest_us = period_us / ANSWERS_PER_COMMIT;
         };
         (0..COUNTERS).for_each(start);
+    }
+
+    /// Starts a client that replaces one object again and again. Its sizes are not scaled.
+    pub fn start_writer(&mut self, through: usize, commit_bytes: u64, bytes_per_s: u64) {
+        let index = self.world.add_probe(through);
+        let client = &mut self.world.clients[index];
+        (client.only_counter, client.pace) = (Some(COUNTERS - 1), Some(Pace::default()));
+        client.padding_bytes = commit_bytes as usize;
+        client.rest_us = us(commit_bytes, bytes_per_s) / ANSWERS_PER_COMMIT;
+    }
+
+    /// Grows a tree of objects. Its client goes on changing it, and links garbage again.
+    pub fn start_tree_writer(&mut self, through: usize) {
+        self.world.grow_tree(through);
     }
 
     pub fn heal_disks(&mut self) {

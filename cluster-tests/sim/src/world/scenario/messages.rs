@@ -70,7 +70,14 @@ impl Scenario {
 
     /// Like [`Scenario::hold`], for some receivers.
     pub fn hold_to(&mut self, receivers: Receivers, kind: MessageKind) {
+        self.hooks().messages.held_sender = None;
         self.hooks().messages.holds = Some((receivers, kind));
+    }
+
+    /// Like [`Scenario::hold`], for one sender.
+    pub fn hold_from(&mut self, sender: usize, kind: MessageKind) {
+        self.hold(kind);
+        self.hooks().messages.held_sender = Some(sender);
     }
 
     /// From here on, loses the Raft messages for which `is_lost` holds. Its first argument is the receiver.
@@ -227,6 +234,8 @@ type RaftFilter = Box<dyn Fn(usize, &RaftMessage) -> bool>;
 #[derive(Default)]
 pub(in crate::world) struct Interceptor {
     holds: Option<(Receivers, MessageKind)>,
+    /// None: the messages of all senders are held.
+    held_sender: Option<usize>,
     /// Oldest first.
     held: Vec<MessageInFlight>,
     loses_raft: Option<RaftFilter>,
@@ -252,6 +261,7 @@ impl Interceptor {
         }
         if let Some((receivers, kind)) = self.holds
             && receivers.contain(flight.to)
+            && self.held_sender.is_none_or(|sender| sender == flight.from)
             && kind.matches(&flight.message)
         {
             self.held.push(flight);

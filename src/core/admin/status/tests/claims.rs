@@ -1,5 +1,8 @@
 //! What the simulator lacks: hosts, addresses and the words of a waiting removal.
 
+use packmaster_proto::control::MemberWait;
+use packmaster_proto::control::member_wait::Cause;
+
 use super::*;
 use crate::admin::model::Certainty::{Disproved, Proved, Unknown};
 
@@ -88,12 +91,17 @@ fn a_waiting_removal_names_its_cause() {
     let mut view = cluster(3);
     view.state.leaving = vec![2];
     assert_eq!(problem_text(&view, "removal_waiting"), None);
-    edit(&mut view, 3).in_step = false;
-    let text = problem_text(&view, "removal_waiting").unwrap();
-    assert!(text.contains("wait until n3 is in sync"), "{text}");
-    silence(&mut view, 3);
-    let text = problem_text(&view, "removal_waiting").unwrap();
-    assert!(text.starts_with("n2 waits to leave") && text.contains("bring n3 back"), "{text}");
+    let leader = view.raft_leader.unwrap().0;
+    for (cause, words) in
+        [(Cause::VoterBehind, "wait until n3 is in sync"), (Cause::VoterAbsent, "bring n3 back")]
+    {
+        let wait = MemberWait { node: 2, cause: cause.into(), other: 3 };
+        edit(&mut view, leader).report_mut().member_waits = vec![wait];
+        let text = problem_text(&view, "removal_waiting").unwrap();
+        assert!(text.starts_with("n2 waits to leave") && text.contains(words), "{text}");
+    }
+    view.raft_leader = None;
+    assert!(problem_text(&view, "removal_waiting").unwrap().contains("until Raft has a leader"));
 }
 
 #[test]

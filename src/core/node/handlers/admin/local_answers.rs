@@ -7,7 +7,8 @@ use packmaster_proto::admin::{AdminReply, AdminRequest};
 use packmaster_proto::control::{Beat, ControlState, OddityKind, PeerView};
 use prost::Message;
 
-use crate::admin::listings::{config, generations};
+use crate::admin::listings::config;
+use crate::admin::listings::new_files::generation_report;
 use crate::admin::view::{ClusterView, LastBeat};
 use crate::admin::{data_reply, history_reply, refusal, report_reply, status};
 use crate::delays::NEWCOMER_MS;
@@ -40,7 +41,7 @@ pub(super) fn answer_here(request: &AdminRequest, own: &Beat, cx: &Context) -> O
             Some(data_reply(request.id, &config::show(cluster, &cx.control.to_protobuf(), keep)))
         }
         Some(Verb::Generations(_)) => {
-            Some(data_reply(request.id, &generations::generation_listing(&cluster_view(own, cx))))
+            Some(data_reply(request.id, &generation_report(&cluster_view(own, cx))))
         }
         Some(_) => None,
         None => Some(refusal(

@@ -25,6 +25,7 @@ use serde::{Deserialize, Serialize};
 
 use self::block_list::{BlockListDownload, ListProgress};
 use super::attempts::FailedAttempt;
+use super::awaited;
 use super::names::partial_name;
 use super::new_base::{check_opened_base, give_name};
 use super::shared::Shared;
@@ -147,6 +148,10 @@ struct BlockDownload {
     written_bytes: u64,
 }
 
+fn bytes_per_s_max(cx: &Context) -> Option<u64> {
+    cx.setup.fetch_bytes_per_s_max.filter(|_| !awaited::are_too_few_voters_able(cx))
+}
+
 impl BaseFetch {
     /// Begins to fetch a base, or continues an unfinished one. That may be the base of an older generation, from which
     /// the next one can then be built. The first poll sends the first requests.
@@ -184,8 +189,12 @@ impl BaseFetch {
         }
     }
 
-    pub fn verifying_job(&self) -> Option<u64> {
-        self.running_job().filter(|_| !self.is_downloading())
+    /// The name that the file has, or is about to get.
+    pub fn name(&self) -> String {
+        match &self.stage {
+            BaseFetchStage::Naming { shelf, .. } => shelf.name().to_owned(),
+            _ => self.partial_name(),
+        }
     }
 
     /// When the next block may be requested, in microseconds of the monotonic clock. None if no blocks are being
@@ -485,7 +494,7 @@ impl BaseFetch {
             };
             slog::info!(cx.log, "{}", message; "bytes_here" => done, "bytes" => blocks.base_len());
         }
-        let scheduler = BlockFetchScheduler::new(have, cx.setup.fetch_bytes_per_s_max);
+        let scheduler = BlockFetchScheduler::new(have, bytes_per_s_max(cx));
         shared.stats.set_progress("fetch", done, blocks.base_len(), cx.now);
         let download = BlockDownload { block_list, file, scheduler, written_bytes: done };
         self.stage.enter(BaseFetchStage::Downloading(Box::new(download)));
@@ -496,6 +505,7 @@ impl BaseFetch {
     fn request_missing_blocks(&mut self, shared: &mut Shared, cx: &mut Context) {
         let now = cx.now;
         let BaseFetchStage::Downloading(download) = &mut self.stage else { return };
+        download.scheduler.set_bytes_per_s_max(bytes_per_s_max(cx));
         for peer in download.scheduler.requeue_timed_out_requests(&mut self.sources, now) {
             slog::info!(cx.log, "fetch: a source does not answer"; "peer" => peer.0);
         }

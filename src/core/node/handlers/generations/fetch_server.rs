@@ -111,6 +111,8 @@ impl FileServer {
                 };
                 reply.file_len = shelf.tip().offset;
                 reply.base_len = shelf.base_end();
+                let next = cx.control.generation_record(shelf.generation().next());
+                reply.cut_offset = next.and_then(|next| shelf.end_of(next.cut_seq)).unwrap_or(0);
             }
             None => {
                 let generation = Generation(probe.generation);

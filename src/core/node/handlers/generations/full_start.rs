@@ -1,6 +1,6 @@
 //! The files that a node can do without, if its start finds no space. `space` does the same for a running node.
 
-use super::names::{is_building, is_partial};
+use super::names::{file_name, is_building, is_partial};
 use crate::control::State;
 use crate::datadir::rescue;
 use crate::policy::leftovers::{Circumstances, Evidence, Fate, fate_of};
@@ -52,6 +52,10 @@ impl Evidence for StoppedFiles<'_> {
             .is_ok_and(|own| compare::has_all_transactions(&own.shelf, &*file))
     }
 
+    fn is_reusable(&self, _: &str) -> bool {
+        false
+    }
+
     fn outlasts_own_base(&self, name: &str) -> bool {
         let outlasts = || {
             let seal = compare::seal_in(&*self.disk.open(self.current).ok()?)?;
@@ -70,18 +74,23 @@ fn loss_of_generation(
     evidence: &dyn Evidence,
 ) -> Option<Loss> {
     let generation = generation_of(name).filter(|_| name != current)?;
+    // The cluster may rely on a base that this node has reported as ready.
+    let pack = state.pack().filter(|pack| pack.ready.contains(&id) || !state.is_open());
+    let reported = pack.and_then(|pack| Some(file_name(pack.generation, pack.base_hash?)));
     let node = Circumstances {
+        id,
         state,
         // The node cannot learn more before it has started.
         is_state_current: true,
         own_generation: generation_of(current)?,
         is_in_sync: false,
-        is_in_pack: state.pack().is_some_and(|pack| pack.ready.contains(&id) || !state.is_open()),
+        has_elected_file: false,
+        names_in_work: reported.as_slice(),
     };
     match fate_of(name, &node, evidence) {
         Fate::Leftover => Some(Loss::UnreportedBase),
         Fate::Older => loss_of_older(generation, state),
-        Fate::Stays | Fate::SetAside => None,
+        Fate::Owned | Fate::Stays | Fate::SetAside => None,
     }
 }
 

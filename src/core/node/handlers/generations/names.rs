@@ -3,30 +3,12 @@
 use crate::node::state::Context;
 use crate::replica::seal_of;
 use crate::replication::wire;
-pub use crate::storage::task::base_file_name as file_name;
 use crate::storage::task::{FIRST, generation_of};
-pub(crate) use crate::storage::task::{is_building, temporary_base_name};
-use crate::types::{Chain, Generation};
+pub use crate::storage::task::{base_file_name as file_name, partial_name};
+pub(crate) use crate::storage::task::{is_building, is_partial, temporary_base_name};
+use crate::types::Generation;
 
-const PARTIAL: &str = "fetching";
-
-/// The name of the file into which a base is fetched. It identifies the base. The content is verified before it is
-/// used.
-pub fn partial_name(generation: Generation, base_hash: Chain) -> String {
-    format!("{PARTIAL}-g{:08}-{}.durus", generation.0, &base_hash.to_string()[..8])
-}
-
-pub fn is_partial(name: &str) -> bool {
-    name.starts_with(PARTIAL)
-}
-
-/// The generation in the name of an unfinished base; 0 if there is none.
-pub fn generation_of_partial(partial: &str) -> Generation {
-    let number = partial.strip_prefix(PARTIAL).and_then(|rest| rest.get(2..10));
-    Generation(number.and_then(|digits| digits.parse().ok()).unwrap_or(0))
-}
-
-/// Whether a pack or a rebase is writing this file, to make it the current one.
+/// Whether this file was begun to become the current one.
 pub fn is_new_file(name: &str, cx: &Context) -> bool {
     let is_later = generation_of(name).is_some_and(|number| number > cx.file.generation());
     name.ends_with(".durus") && (is_later || is_building(name) || is_partial(name))

@@ -4,6 +4,8 @@
 //! Building --on_job_done--> Built --accept--> Naming --on_renamed--> Opening --on_job_done--> BaseEvent::Open
 //! ```
 //!
+//! A base that an earlier process has finished needs only one stage, `Reopening`.
+//!
 //! The open file then follows the current one (`local_file::follow`) until the flip. Nothing here decides when to
 //! begin, whether a base is the agreed one, or what to do after a failure: `packing` and `rebase` do.
 
@@ -15,7 +17,7 @@ use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use super::names::{file_name, find_generation_file, is_building, temporary_base_name};
-use super::old_files::is_contained_in_own_files;
+use super::old_files::{FinishedFile, is_contained_in_own_files};
 use super::stage::Stage;
 use crate::control::GenerationRecord;
 use crate::node::state::{Context, DiskTaskPurpose, GenerationJob, JobDone, jobs, local_file};
@@ -49,6 +51,10 @@ enum NewBaseStage {
         name: String,
         removed_oids: RoaringTreemap,
     },
+    Reopening {
+        job: u64,
+        name: String,
+    },
 }
 
 impl Stage for NewBaseStage {
@@ -72,11 +78,13 @@ pub struct NewBase {
 /// What has become of a base after its job. Every event but `Built` ends the `NewBase`.
 pub enum BaseEvent {
     Built,
-    /// The base is open under its final name.
+    /// The base is open under its final name. Only its builder knows which objects it no longer contains.
     Open {
         shelf: Box<Shelf>,
-        removed_oids: RoaringTreemap,
+        removed_oids: Option<RoaringTreemap>,
     },
+    /// The finished base with this name has failed its verification. It is to be removed.
+    Unusable(String),
     /// The build has read a damaged block of this node's file. It can begin again after the repair.
     Damaged(JobError),
     /// The base differed from its source, and the job has removed it.
@@ -92,8 +100,10 @@ impl NewBase {
     pub fn start_build(generation: Generation, p: Seq, f: Seq, cx: &mut Context) -> NewBase {
         let job = cx.jobs.allocate_job_id();
         let file = cx.file.shelf().name().to_string();
+        let end_of = |seq| cx.file.shelf().end_of(seq).unwrap_or(0);
         let build = BuildBaseJob::new(file, generation, p, f, temporary_base_name(job))
-            .skipping_damage(local_file::damage_map_at(p, cx));
+            .skipping_damage(local_file::damage_map_at(p, cx))
+            .paced_up_to(end_of(p), end_of(f));
         let work = Job::Build(build.with_blocks(cx.setup.block_bytes));
         jobs::start_job_with_id(job, GenerationJob::NewBase, work, cx);
         NewBase { stage: NewBaseStage::Building { job } }
@@ -122,13 +132,35 @@ impl NewBase {
         Some(NewBase { stage: NewBaseStage::Building { job } })
     }
 
+    /// Starts to verify a base that an earlier process has finished. Its later transactions are re-chained again, since
+    /// they may not be durable.
+    pub fn start_reopen(finished: FinishedFile, cx: &mut Context) -> NewBase {
+        let FinishedFile { name, file, base_end } = finished;
+        slog::info!(cx.log, "verifying the base that this node has finished before its restart"; "file" => &name);
+        cx.file.close_old_shelves_if(|old| old == name);
+        let work = Job::Build(BuildBaseJob::reopen(name.clone(), file, base_end));
+        let job = jobs::start_job(GenerationJob::NewBase, work, cx);
+        NewBase { stage: NewBaseStage::Reopening { job, name } }
+    }
+
     /// The job of this base has ended. `elected`: the record of its generation, which exists only after the pack.
     pub fn on_job_done(&mut self, done: JobDone, elected: Option<&GenerationRecord>) -> BaseEvent {
-        if let NewBaseStage::Opening { removed_oids, .. } = &mut self.stage {
-            return match check_opened_base(done.result, elected) {
-                Ok(shelf) => BaseEvent::Open { shelf, removed_oids: mem::take(removed_oids) },
-                Err(why) => BaseEvent::Failed(why),
-            };
+        match &mut self.stage {
+            NewBaseStage::Opening { removed_oids, .. } => {
+                return match check_opened_base(done.result, elected) {
+                    Ok(shelf) => {
+                        BaseEvent::Open { shelf, removed_oids: Some(mem::take(removed_oids)) }
+                    }
+                    Err(why) => BaseEvent::Failed(why),
+                };
+            }
+            NewBaseStage::Reopening { name, .. } => {
+                return match check_opened_base(done.result, elected) {
+                    Ok(shelf) => BaseEvent::Open { shelf, removed_oids: None },
+                    Err(_) => BaseEvent::Unusable(mem::take(name)),
+                };
+            }
+            _ => {}
         }
         match done.result {
             Ok(JobOutcome::Built(built)) => {
@@ -183,7 +215,9 @@ impl NewBase {
 
     pub fn running_job(&self) -> Option<u64> {
         match self.stage {
-            NewBaseStage::Building { job } | NewBaseStage::Opening { job, .. } => Some(job),
+            NewBaseStage::Building { job }
+            | NewBaseStage::Opening { job, .. }
+            | NewBaseStage::Reopening { job, .. } => Some(job),
             NewBaseStage::Built { .. } | NewBaseStage::Naming { .. } => None,
         }
     }
@@ -193,14 +227,20 @@ impl NewBase {
         if let Some(job) = self.running_job() {
             jobs::cancel_job(job, cx);
         }
+        // The job removes its unfinished file.
+        if !self.is_building() {
+            local_file::remove_files(vec![self.name()], cx);
+        }
+    }
+
+    /// The name that the file has, or is about to get.
+    pub fn name(&self) -> String {
         match &self.stage {
-            // The job removes its unfinished file.
-            NewBaseStage::Building { .. } => {}
+            NewBaseStage::Building { job } => temporary_base_name(*job),
             NewBaseStage::Built { file: name, .. }
             | NewBaseStage::Naming { name, .. }
-            | NewBaseStage::Opening { name, .. } => {
-                local_file::remove_files(vec![name.clone()], cx)
-            }
+            | NewBaseStage::Opening { name, .. }
+            | NewBaseStage::Reopening { name, .. } => name.clone(),
         }
     }
 

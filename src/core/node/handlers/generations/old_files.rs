@@ -11,8 +11,8 @@ mod release;
 use packmaster_proto::control::{NodeReport, OldFile, ReleasedFile, RetentionClass};
 use serde::{Deserialize, Serialize};
 
-use self::leftovers::Leftovers;
-pub use self::leftovers::is_contained_in_own_files;
+pub use self::leftovers::{FinishedFile, is_contained_in_own_files};
+use self::leftovers::{Leftovers, file_bytes};
 use self::pending_space::PendingSpace;
 pub use self::release::SpaceNeed;
 use super::discarded_base::DiscardedBases;
@@ -26,7 +26,7 @@ use crate::policy::keep::{
 use crate::shelf::Shelf;
 use crate::storage::disk_space::removal_ms;
 use crate::storage::{Disk, DiskError};
-use crate::types::{Generation, Now};
+use crate::types::{Chain, Generation, Now};
 
 /// The data files of older generations, as they were when the directory was last searched.
 #[derive(Default, Serialize, Deserialize)]
@@ -69,8 +69,33 @@ impl OldFiles {
         Ok(OldFiles { leftovers: Leftovers::read(disk, own)?, ..OldFiles::default() })
     }
 
-    pub fn must_own_file_stay(&self, cx: &Context) -> bool {
-        self.leftovers.must_own_file_stay(cx)
+    /// Whether a pack or a rebase must wait, until the files that the start has found are sorted out.
+    pub fn is_leftover_undecided(&self) -> bool {
+        self.leftovers.is_any_undecided()
+    }
+
+    /// The file with this base, if an earlier process has finished it. The caller opens or removes it.
+    pub fn take_finished_file(
+        &mut self,
+        generation: Generation,
+        base_hash: Chain,
+        cx: &Context,
+    ) -> Option<FinishedFile> {
+        self.leftovers.take_finished_file(generation, base_hash, cx)
+    }
+
+    /// Whether this is a file after the current one whose space the node cannot count on.
+    pub fn is_in_the_way(&self, name: &str) -> bool {
+        self.leftovers.is_in_the_way(name)
+    }
+
+    /// Removes files of unfinished generations. Whoever needs their space waits for it.
+    pub fn remove_leftovers(&mut self, names: Vec<String>, cx: &mut Context) {
+        if !names.is_empty() {
+            slog::info!(cx.log, "removing what a pack has left"; "files" => names.join(" "));
+            self.expect_space(names.iter().map(|name| file_bytes(name, cx)).sum(), cx);
+            local_file::remove_files(names, cx);
+        }
     }
 
     pub fn rescan_directory_soon(&mut self) {
@@ -159,14 +184,17 @@ impl OldFiles {
         self.space_being_freed.on_measured(free_bytes, own_file_bytes, now);
     }
 
-    /// Closes and deletes the files in `gone`, which the caller has already taken out of `files`.
-    fn delete_files(&mut self, gone: Vec<RetainedFile>, cx: &mut Context) {
-        let releasable = gone.iter().filter(|file| file.class.is_some());
-        let bytes = releasable.map(|file| file.bytes).sum();
+    fn expect_space(&mut self, bytes: u64, cx: &Context) {
         self.record_removal(bytes, cx.now);
         if let Some(free_bytes) = cx.file.free_disk_bytes() {
             self.space_being_freed.add_removal(bytes, free_bytes, cx.now);
         }
+    }
+
+    /// Closes and deletes the files in `gone`, which the caller has already taken out of `files`.
+    fn delete_files(&mut self, gone: Vec<RetainedFile>, cx: &mut Context) {
+        let releasable = gone.iter().filter(|file| file.class.is_some());
+        self.expect_space(releasable.map(|file| file.bytes).sum(), cx);
         let open: Vec<_> = gone.iter().map(|file| cx.file.take_old(file.generation)).collect();
         cx.drop_on_other_thread(open);
         let oldest = self.files.first().map_or(cx.file.generation(), |old| old.generation);
@@ -179,9 +207,11 @@ impl OldFiles {
 
 impl OldFiles {
     /// Searches the directory periodically. While this node rebases, older generations go only for their space.
+    /// `names_in_work` gives the files on which a pack or a rebase works.
     pub fn scan_and_prune(
         &mut self,
         is_rebasing_or_fetching: bool,
+        names_in_work: impl FnOnce(&Context) -> Vec<String>,
         discarded_bases: &DiscardedBases,
         cx: &mut Context,
     ) {
@@ -197,7 +227,8 @@ impl OldFiles {
         self.directory_scan_timer = RetryTimer::since(cx.now);
         // Other code notices a disk that does not answer.
         let Ok(mut names) = cx.setup.disk.list() else { return };
-        self.leftovers.sort_out(is_rebasing_or_fetching, &mut names, cx);
+        let leftovers = self.leftovers.sort_out(&names_in_work(cx), &mut names, cx);
+        self.remove_leftovers(leftovers, cx);
         if !is_sound || !(settled || may_need_space) {
             return self.files.retain(|file| names.contains(&file.name));
         }
@@ -225,8 +256,7 @@ impl OldFiles {
             let generation = known.map(|file| file.generation);
             let generation = generation.or_else(|| generation_of_file(name, cx));
             let Some(generation) = generation.filter(|number| *number < current) else { continue };
-            let measured = || cx.setup.disk.open(name).and_then(|file| file.len()).unwrap_or(0);
-            let bytes = known.map_or_else(measured, |file| file.bytes);
+            let bytes = known.map_or_else(|| file_bytes(name, cx), |file| file.bytes);
             self.files.push(RetainedFile {
                 name: name.clone(),
                 generation,

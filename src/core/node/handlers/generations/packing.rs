@@ -86,6 +86,8 @@ pub struct PackRun {
     foreign_seal_cancel_timer: RetryTimer,
     job_progress: PackJobProgress,
     phase_started_at: Now,
+    /// The length of the current file at that time.
+    phase_started_file_bytes: u64,
     restore: RestoreRun,
 }
 
@@ -130,9 +132,20 @@ impl PackRun {
         matches!(self.build_state, BuildState::Making { .. } | BuildState::Following { .. })
     }
 
-    fn start_phase(&mut self, now: Now) {
+    /// The file on which the build works, until it follows the current one.
+    pub fn name_in_work(&self) -> Option<String> {
+        self.new_base().map(NewBase::name)
+    }
+
+    fn is_marking(&self) -> bool {
+        use MarkState::{Extendable, Running, Watching};
+        matches!(self.mark_state, Watching { .. } | Running { .. } | Extendable { .. })
+    }
+
+    fn start_phase(&mut self, cx: &Context) {
         self.job_progress = PackJobProgress::default();
-        self.phase_started_at = now;
+        self.phase_started_at = cx.now;
+        self.phase_started_file_bytes = cx.file.tip().offset;
     }
 
     pub fn check_invariants(&self, cx: &Context) {
@@ -148,10 +161,10 @@ impl PackRun {
             is_marked == cx.file.dead_oids().is_some(),
             "dead objects are refused from the end of the mark to the end of the pack"
         );
-        let is_marking =
-            matches!(self.mark_state, MarkState::Watching { .. } | MarkState::Running { .. });
         invariant!(
-            !is_marking || cx.control.restoring().is_some() || cx.file.touched_oids().is_some(),
+            !self.is_marking()
+                || cx.control.restoring().is_some()
+                || cx.file.touched_oids().is_some(),
             "the master notes what commits touch while it marks"
         );
         if let MarkState::Done { pack_seq, cut_seq, .. } = self.mark_state {
@@ -201,11 +214,13 @@ impl PackRun {
             self,
             PackRun { pack_and_generation, must_include_seq, ..PackRun::default() },
         );
-        if let MarkState::Running { job, .. } = ended.mark_state {
-            jobs::cancel_job(job, cx);
-        }
         if let Some(base) = ended.new_base() {
             base.cancel(cx);
+        }
+        match ended.mark_state {
+            MarkState::Running { job, .. } => jobs::cancel_job(job, cx),
+            MarkState::Extendable { marked, .. } => cx.drop_on_other_thread(marked),
+            _ => {}
         }
         if !local_file::next_is_elected(cx) {
             local_file::remove_next_file(cx);
@@ -295,6 +310,11 @@ impl PackRun {
                 if !self.may_build || !has_cut || local_file::is_damage_unassessed(cx) {
                     return;
                 }
+                if shared.old_files.is_leftover_undecided()
+                    || self.reopen_own_base(pack, shared, cx)
+                {
+                    return;
+                }
                 let needed = least_space_to_build(pack, seal, shared, cx);
                 let is_freeing_space =
                     shared.old_files.remove_files_for_space(needed, SpaceNeed::Whole, cx);
@@ -306,6 +326,16 @@ impl PackRun {
             BuildState::Following { .. } => self.propose_ready_if_keeping_up(pack, cx),
             BuildState::Failed(_) => {}
         }
+    }
+
+    /// Begins to open the agreed base, if an earlier process has built it. Returns whether there is one.
+    fn reopen_own_base(&mut self, pack: &Pack, shared: &mut Shared, cx: &mut Context) -> bool {
+        let Some(base) = pack.agreed_base_of(cx.setup.id) else { return false };
+        let finished = shared.old_files.take_finished_file(pack.generation, base.base_hash, cx);
+        let Some(finished) = finished else { return false };
+        self.own_base = Some(base);
+        self.begin_making(NewBase::start_reopen(finished, cx), cx);
+        true
     }
 
     fn start_build(
@@ -345,7 +375,7 @@ impl PackRun {
     }
 
     fn begin_making(&mut self, base: NewBase, cx: &mut Context) {
-        self.start_phase(cx.now);
+        self.start_phase(cx);
         self.build_state.enter(BuildState::Making { base, proposed: RetryTimer::default() });
         cx.request_heartbeat();
     }
@@ -364,10 +394,12 @@ impl PackRun {
                 return;
             }
             BaseEvent::Open { shelf, removed_oids } => {
-                return self.begin_following(
-                    NextGenerationFile::new(*shelf, Some(removed_oids), cx.now),
-                    cx,
-                );
+                return self
+                    .begin_following(NextGenerationFile::new(*shelf, removed_oids, cx.now), cx);
+            }
+            BaseEvent::Unusable(name) => {
+                shared.old_files.remove_leftovers(vec![name], cx);
+                BuildState::Waiting
             }
             BaseEvent::Wrong { .. } => {
                 shared.discarded_bases.on_wrong_base(cx.file.generation().next(), cx);
@@ -431,22 +463,25 @@ impl PackRun {
         if let BuildState::Making { base, .. } = &mut self.build_state
             && base.on_renamed(task, cx)
         {
-            self.start_phase(cx.now);
+            self.start_phase(cx);
         }
     }
 
     fn begin_following(&mut self, next: NextGenerationFile, cx: &mut Context) {
         cx.file.set_next_file(next);
         local_file::rechain_if_due(cx);
-        self.start_phase(cx.now);
+        self.start_phase(cx);
         self.build_state.enter(BuildState::Following { proposed: RetryTimer::default() });
     }
 
     fn propose_ready_if_keeping_up(&mut self, pack: &Pack, cx: &mut Context) {
         let BuildState::Following { proposed } = &mut self.build_state else { return };
-        let is_due =
-            local_file::next_keeps_up(cx) && proposed.take_if_due(PROPOSE_AGAIN_MS, cx.now);
-        if !is_due || pack.ready.contains(&cx.setup.id) {
+        if !local_file::next_keeps_up(cx) {
+            return;
+        }
+        // After a restart, the state says so already.
+        cx.file.mark_next_file_reported_ready();
+        if pack.ready.contains(&cx.setup.id) || !proposed.take_if_due(PROPOSE_AGAIN_MS, cx.now) {
             return;
         }
         self.propose_fetched_base(pack, cx);
@@ -457,7 +492,7 @@ impl PackRun {
             base_hash: wire::put_chain(pack.base_hash.unwrap_or_default()),
         };
         consensus::propose(CommandKind::PackReady(ready), cx);
-        cx.file.mark_next_file_reported_ready();
+        cx.request_heartbeat();
     }
 
     // ---- failures ----

@@ -2,11 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::names::{generation_of_partial, is_partial, partial_name};
+use super::names::{is_partial, partial_name};
 use crate::control::GenerationRecord;
-use crate::node::state::{Context, DiskTaskPurpose};
+use crate::node::state::{Context, local_file};
 use crate::replication::sources::BaseFetchSources;
-use crate::storage::task::DiskTask;
+use crate::storage::task::generation_of_partial;
 use crate::types::{Chain, Generation, NodeId};
 
 #[derive(Default, Serialize, Deserialize)]
@@ -16,7 +16,6 @@ pub struct PastFetches {
     /// The generation whose base no peer has any more.
     unavailable_generation: Option<Generation>,
     has_written_partial: bool,
-    is_partial_cleanup_done: bool,
 }
 
 impl PastFetches {
@@ -37,8 +36,7 @@ impl PastFetches {
 
     /// A fetch of this base begins. Removes other unfinished bases, and returns the members to ask.
     pub fn begin_fetch(&mut self, record: &GenerationRecord, cx: &mut Context) -> BaseFetchSources {
-        remove_unneeded_partials(Some(&partial_name(record.number, record.base_hash)), cx);
-        self.is_partial_cleanup_done = false;
+        remove_partials_except(Some(&partial_name(record.number, record.base_hash)), cx);
         let members = cx.control.data_members().map(|member| member.id);
         let mut sources = match self.last_base_sources.take() {
             Some((base, sources)) if base == record.base_hash => sources,
@@ -71,26 +69,18 @@ impl PastFetches {
     pub fn note_partial_written(&mut self) -> bool {
         std::mem::replace(&mut self.has_written_partial, true)
     }
-
-    /// Removes unfinished bases, once. Called when this node has the current generation and needs none of them.
-    pub fn remove_partial_bases_once(&mut self, cx: &mut Context) {
-        if !self.is_partial_cleanup_done {
-            self.is_partial_cleanup_done = true;
-            remove_unneeded_partials(None, cx);
-        }
-    }
 }
 
-/// Removes unfinished bases, except the wanted one, and those of generations that this node does not know yet.
-fn remove_unneeded_partials(wanted: Option<&str>, cx: &mut Context) {
-    let Some(current) = cx.control.generation().map(|record| record.number) else { return };
-    let names = cx.setup.disk.list().unwrap_or_default();
-    let is_unneeded = |name: &String| {
+/// Removes the bases that were fetched in part, except the wanted one: their space is needed for another base. One of
+/// a generation that this node does not know yet is left to `policy::leftovers`.
+pub fn remove_partials_except(wanted: Option<&str>, cx: &mut Context) {
+    let mut names = cx.setup.disk.list().unwrap_or_default();
+    let current = cx.control.generation().map(|record| record.number);
+    names.retain(|name| {
         is_partial(name) && Some(name.as_str()) != wanted && generation_of_partial(name) <= current
-    };
-    let names: Vec<String> = names.into_iter().filter(is_unneeded).collect();
+    });
     if !names.is_empty() {
         slog::info!(cx.log, "an unfinished base that nobody wants is removed"; "files" => names.join(", "));
-        cx.queue_task(DiskTaskPurpose::Housekeeping, DiskTask::Remove { names });
+        local_file::remove_files(names, cx);
     }
 }

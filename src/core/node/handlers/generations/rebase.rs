@@ -1,8 +1,11 @@
 //! Moves a node from an older generation to the current one.
 //!
-//! The node uses the cheapest method that works. If its file reaches the cut, it builds the next generation's base
-//! itself, and receives no file data. Otherwise it first fetches the missing transactions of its own generation up to
-//! the cut, and then builds. If that is impossible, it fetches the base (`base_fetch`). In any case its own
+//! The node uses the cheapest method that works. A base that it has finished before a restart only needs to be opened.
+//! If its file reaches the cut, it builds the next generation's base itself, and receives no file data. Otherwise it
+//! first fetches the missing transactions of its own generation up to the cut, and then builds. If that is impossible,
+//! or would transfer more than the current base has, it fetches that base (`base_fetch`).
+//!
+//! In any case its own
 //! transactions after the cut are re-chained onto the new base, so that no acknowledged position is discarded. The
 //! old file does not change until the new one is complete and durable. Bases are built for one generation after the
 //! other. `outdated_file` makes room for that on a tight disk.
@@ -13,12 +16,13 @@ use packmaster_proto::control::{Beat, RebaseMethod};
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
-use self::outdated_file::{EMPTIED, RoomWait};
+use self::outdated_file::{EMPTIED, RoomWait, last_shared_tip};
 use super::attempts::FailedAttempt;
 use super::base_fetch::{BaseFetch, BaseFetchEnd, BaseFetchInput};
 use super::new_base::{BaseEvent, NewBase};
+use super::past_fetches::remove_partials_except;
 use super::rebase_stats::RebaseStats;
-use super::room::has_room_beside_base;
+use super::room::{has_room_beside_base, is_base_cheaper};
 use super::shared::Shared;
 use super::stage::Stage;
 use super::tail_fetch::{TailFetch, TailFetchEnd, TailFetchGoal, TailFetchInput};
@@ -37,7 +41,7 @@ enum RebaseStage {
     Idle,
     /// Fetching the missing transactions of this node's generation.
     FetchingTail(Box<TailFetch>),
-    /// Building the base from this node's own file.
+    /// Building the base from this node's own file, or opening one that an earlier process has finished.
     Building {
         base: NewBase,
         record: GenerationRecord,
@@ -71,7 +75,7 @@ pub struct Rebase {
     stage: RebaseStage,
     /// Why the last attempt to rebase has not begun.
     room_wait: Option<RoomWait>,
-    /// No peer had the transactions that this node needs to reach the cut of this generation.
+    /// The fetch of the transactions up to the cut of this generation was given up.
     tail_failed_generation: Option<Generation>,
     /// The restore generation whose base this node has tried to build. If the build fails, the base is fetched.
     restore_tried_generation: Option<Generation>,
@@ -116,6 +120,11 @@ impl Rebase {
         if let RebaseStage::Building { base, .. } = &self.stage { base.running_job() } else { None }
     }
 
+    /// The file on which the build works, until it follows the current one.
+    pub fn name_in_work(&self) -> Option<String> {
+        if let RebaseStage::Building { base, .. } = &self.stage { Some(base.name()) } else { None }
+    }
+
     pub fn keeps_outdated_file(&self) -> bool {
         self.room_wait == Some(RoomWait::Orphans)
     }
@@ -152,7 +161,9 @@ impl Rebase {
             self.is_at_rest() || cx.file.next_file().is_none(),
             "a rebase gets no base while another one follows the file"
         );
-        if let RebaseStage::Building { record, .. } = &self.stage {
+        if let RebaseStage::Building { base, record } = &self.stage
+            && base.is_building()
+        {
             invariant!(
                 record.number == cx.file.generation().next(),
                 "a rebase builds the generation after that of its file"
@@ -198,10 +209,7 @@ impl Rebase {
         let ours = cx.file.generation();
         let is_file_busy =
             cx.file.is_cutting() || is_fetching_floor || cx.file.durable().seq != cx.file.tip().seq;
-        if local_file::has_elected_file(cx) {
-            return shared.past_fetches.remove_partial_bases_once(cx);
-        }
-        if is_file_busy || cx.voter.quarantine().is_some() {
+        if local_file::has_elected_file(cx) || is_file_busy || cx.voter.quarantine().is_some() {
             return;
         }
         if ours > current.number && !has_rescue_rewound_cluster(cx) {
@@ -212,7 +220,9 @@ impl Rebase {
             return self.flip_or_give_up_next_file(shared, cx);
         }
         local_file::remove_next_file(cx);
-        if !self.make_room_for_rebase(written_bytes, &mut shared.old_files, cx) {
+        if self.reopen_finished_base(&current, shared, cx)
+            || !self.make_room_for_rebase(written_bytes, &mut shared.old_files, cx)
+        {
             return;
         }
         let next = cx.control.generation_record(ours.next()).cloned();
@@ -233,6 +243,30 @@ impl Rebase {
         }
     }
 
+    /// Begins to open the newest elected base that is on this node's disk. Returns whether there is one.
+    fn reopen_finished_base(
+        &mut self,
+        current: &GenerationRecord,
+        shared: &mut Shared,
+        cx: &mut Context,
+    ) -> bool {
+        let later = cx.control.generations().rev();
+        let later =
+            later.filter(|it| it.number > cx.file.generation() || it.number == current.number);
+        let found = later.into_iter().find_map(|record| {
+            let finished =
+                shared.old_files.take_finished_file(record.number, record.base_hash, cx)?;
+            Some((record.clone(), finished))
+        });
+        let Some((record, finished)) = found else { return false };
+        shared.stats.record_rebase_start(RebaseMethod::Local, record.number, cx.now);
+        shared.stats.set_progress("verify", 0, finished.base_end, cx.now);
+        self.stage
+            .enter(RebaseStage::Building { base: NewBase::start_reopen(finished, cx), record });
+        cx.request_heartbeat();
+        true
+    }
+
     /// Goes on to `record`, the generation after this node's. If that is impossible, fetches the `current` base.
     fn begin_from_own_file(
         &mut self,
@@ -245,7 +279,11 @@ impl Rebase {
             Ok(at_cut) => at_cut,
             Err(error) => return self.on_own_file_unreadable(error.to_string(), shared, cx),
         };
-        if at_cut.is_some_and(|tip| tip.chain == record.cut_chain) {
+        let has_cut = at_cut.is_some_and(|tip| tip.chain == record.cut_chain);
+        // Transactions that the cluster lacks become orphans only on the way over the tails.
+        if has_cut && is_base_cheaper(0, cx) && last_shared_tip(cx) == Some(cx.file.tip()) {
+            self.start_base_fetch(current, shared, cx);
+        } else if has_cut {
             // Everything in the agreed generation is committed. A damaged block of it can only be repaired once this is
             // known.
             cx.file.raise_committed_seq(record.cut_seq);
@@ -254,6 +292,7 @@ impl Rebase {
             let Some(base) = self.start_build(&record, cx) else {
                 return self.start_base_fetch(current, shared, cx);
             };
+            remove_partials_except(None, cx);
             shared.stats.record_rebase_start(RebaseMethod::Local, record.number, cx.now);
             shared.stats.set_progress("build", 0, cx.file.tip().offset, cx.now);
             self.stage.enter(RebaseStage::Building { base, record });
@@ -283,7 +322,7 @@ impl Rebase {
         self.stage.enter(RebaseStage::FetchingTail(Box::new(fetch)));
     }
 
-    /// After the fetch, the next attempt builds the base. If no peer had the transactions, it fetches the base.
+    /// After the fetch, the next attempt builds the base. If the fetch was given up, it fetches the base.
     pub fn step_tail_fetch(
         &mut self,
         input: TailFetchInput,
@@ -319,7 +358,12 @@ impl Rebase {
             BaseEvent::Built => self.compare_with_elected_base(record, shared, cx),
             BaseEvent::Open { shelf, removed_oids } => {
                 self.stage.enter(RebaseStage::Idle);
-                self.adopt_base(*shelf, record, Some(removed_oids), shared, cx);
+                self.adopt_base(*shelf, record, removed_oids, shared, cx);
+            }
+            BaseEvent::Unusable(name) => {
+                shared.old_files.remove_leftovers(vec![name], cx);
+                shared.stats.record_rebase_abandoned();
+                self.stage.enter(RebaseStage::Idle);
             }
             BaseEvent::Wrong { is_fault_of_disk } => {
                 shared.discarded_bases.on_wrong_base(record.number, cx);
@@ -430,8 +474,7 @@ impl Rebase {
             local_file::rechain_if_due(cx);
             return self.flip_or_give_up_next_file(shared, cx);
         }
-        // This node's data was never part of the cluster's history: its file is blank, or has another history before
-        // the cut.
+        // This node's file is blank, ends before the cut, or has another history there.
         let kept = cx.file.shelf().name().to_string();
         // After a start, the committed position is unknown, and so is the amount that is lost.
         if cx.file.committed() > cx.file.shelf().cut() {

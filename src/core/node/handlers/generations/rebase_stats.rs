@@ -139,8 +139,10 @@ impl RebaseStats {
 
     /// Records and logs that this node has reached `generation`. `built`: the base was built locally, not fetched.
     pub fn note_rebased(&mut self, generation: Generation, built: bool, cx: &Context) {
+        let is_local =
+            self.current_rebase.as_ref().is_some_and(|run| run.method == RebaseMethod::Local);
         let bytes = self.record_rebase_finished(cx.now);
-        self.last_summary = if built {
+        self.last_summary = if built || is_local {
             format!("built generation {generation} locally, {bytes} bytes fetched")
         } else {
             format!("fetched the base of generation {generation}, {bytes} bytes")

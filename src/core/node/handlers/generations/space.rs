@@ -57,9 +57,9 @@ fn has_same_file(beat: &Beat, cx: &Context) -> bool {
 }
 
 /// The length of the files that a pack or a rebase is writing. None if one was renamed or removed just now.
-fn measure_new_files(cx: &Context) -> Option<u64> {
+fn measure_new_files(old_files: &OldFiles, cx: &Context) -> Option<u64> {
     let names = cx.setup.disk.list().ok()?;
-    let new = names.iter().filter(|name| is_new_file(name, cx));
+    let new = names.iter().filter(|name| is_new_file(name, cx) && !old_files.is_in_the_way(name));
     new.map(|name| cx.setup.disk.open(name).and_then(|file| file.len()).ok()).sum()
 }
 
@@ -253,7 +253,9 @@ impl DiskSpace {
     fn measure_capacity(&mut self, is_busy: bool, old_files: &mut OldFiles, cx: &mut Context) {
         self.measure_timer = RetryTimer::since(cx.now);
         // The lengths are read first, so that bytes which are written meanwhile do not count twice.
-        let Some(new_file_bytes) = (if is_busy { measure_new_files(cx) } else { Some(0) }) else {
+        let Some(new_file_bytes) =
+            (if is_busy { measure_new_files(old_files, cx) } else { Some(0) })
+        else {
             return;
         };
         let Ok(file_bytes) = cx.file.shelf().file().len() else { return };

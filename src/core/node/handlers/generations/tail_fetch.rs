@@ -16,7 +16,7 @@ use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
 
 use super::rebase_stats::RebaseStats;
-use super::room::has_room_beside_base;
+use super::room::{has_room_beside_base, is_base_cheaper};
 use super::stage::Stage;
 use crate::delays::{
     ASK_HOLDER_AGAIN_MS, ASK_OPENING_AGAIN_MS, FREE_SPACE_EVERY_MS, OPENING_PATIENCE_MS,
@@ -85,7 +85,8 @@ impl Stage for TailFetchStage {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum TailFetchEnd {
     Reached,
-    /// No peer has the transactions, or they do not fit on the disk. The fetch of a floor never ends in this way.
+    /// No peer has the transactions, they do not fit on the disk, or the base is cheaper. The fetch of a floor never
+    /// ends in this way.
     GivenUp,
 }
 
@@ -353,8 +354,10 @@ impl TailFetch {
         let has_no_fork = mismatch == Seq(0) || point == cx.file.tip();
         if has_no_fork {
             let missing_bytes = reply.file_len.saturating_sub(point.offset);
+            let end_offset = if reply.cut_offset == 0 { reply.file_len } else { reply.cut_offset };
             if matches!(self.goal, TailFetchGoal::OldTail { .. })
-                && !has_room_beside_base(missing_bytes, cx)
+                && (!has_room_beside_base(missing_bytes, cx)
+                    || is_base_cheaper(end_offset.saturating_sub(point.offset), cx))
             {
                 // Most of the tail may be garbage, so the base is fetched instead.
                 return Ok(Some(TailFetchEnd::GivenUp));

@@ -18,7 +18,7 @@ use crate::node::state::{
 };
 use crate::pack::blocks::PartialHashList;
 use crate::pack::{BlockVerdict, BlockVerifier, HashCheckPlan, Job, JobOutcome, JobResult};
-use crate::policy::disk_space::FREE_BYTES_MIN;
+use crate::policy::disk_space::needed_for_extra_file;
 use crate::replication::wire;
 use crate::shelf::blocks_covering;
 use crate::storage::block_repair::{BlockPatch, RepairOutcome};
@@ -220,7 +220,7 @@ impl BlockRepair {
     fn write(&mut self, blocks: Vec<(u64, Bytes)>, source_peer: Option<NodeId>, cx: &mut Context) {
         let bytes: u64 = blocks.iter().map(|(_, bytes)| bytes.len() as u64).sum();
         let free = cx.setup.disk.free_bytes().unwrap_or(u64::MAX);
-        if free < bytes + FREE_BYTES_MIN {
+        if free < needed_for_extra_file(bytes) {
             let why = format!(
                 "the damaged bytes can't be set aside: only {free} bytes are free on the disk"
             );

@@ -47,7 +47,7 @@ impl Role {
         let is_file_durable = (!cx.file.is_cutting() && cx.file.durable().seq == cx.file.tip().seq)
             || mutant!(UnsettledReported);
         let is_settled = is_file_durable
-            && !cx.file.is_next_file_catching_up()
+            && !local_file::does_report_wait_for_next_file(cx)
             && !local_file::has_fresh_damage(cx);
         if !voter::may(Act::Report, cx) || !is_promise_durable || !is_settled {
             return; // the leader asks again soon

@@ -9,6 +9,7 @@
 //! The file gets only what is durable in the current one. So after a power failure the current file has all its
 //! transactions, which is what makes it a leftover (`policy::leftovers`).
 
+use packmaster_proto::control::Reason;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
@@ -103,7 +104,7 @@ impl NextGenerationFile {
         if let Holder::Job { job, .. } = self.holder { Some(job) } else { None }
     }
 
-    /// The job, if it has failed to gain on the clients, or if an election may wait for it.
+    /// The job, if it has failed to catch up with the clients, or must keep the file ready for the switch.
     pub fn urgent_job(&self) -> Option<u64> {
         self.running_job().filter(|_| self.chase.is_losing() || self.is_reported_ready)
     }
@@ -130,13 +131,6 @@ impl NextGenerationFile {
 }
 
 impl LocalFile {
-    /// Whether the next file, which this node has reported as ready, will soon be complete again.
-    pub fn is_next_file_catching_up(&self) -> bool {
-        let is_moving =
-            self.next_file.as_ref().is_some_and(|next| next.is_reported_ready && !next.is_stuck);
-        is_moving && self.next_complete().is_none() && !mutant!(ReadyReportsEarly)
-    }
-
     /// Generation and base hash of the next file, if it has everything that the current file has.
     pub fn next_complete(&self) -> Option<(Generation, Chain)> {
         let next = self.next_file.as_ref()?;
@@ -187,6 +181,18 @@ fn is_file_frozen(cx: &Context) -> bool {
     next_is_elected(cx)
         || cx.control.pending_election().is_some()
         || cx.voter.promised() > cx.control.epoch()
+}
+
+/// Whether this node's report to an election waits until its next file is complete again. Only a switch needs that
+/// file, but a node can be asked before it knows the reason.
+pub fn does_report_wait_for_next_file(cx: &Context) -> bool {
+    let is_moving =
+        cx.file.next_file().is_some_and(|next| next.is_reported_ready && !next.is_stuck);
+    let may_be_switch = match cx.control.pending_election() {
+        Some(fence) => fence.reason == Reason::GenerationSwitch,
+        None => is_file_frozen(cx),
+    };
+    is_moving && may_be_switch && cx.file.next_complete().is_none() && !mutant!(ReadyReportsEarly)
 }
 
 fn is_pass_short(next: &NextGenerationFile, cx: &Context) -> bool {
@@ -278,7 +284,8 @@ fn begin_pass(end: Seq, cx: &mut Context) {
     let tips = tip_at(next.durable_tip.seq).zip(tip_at(end));
     next.is_stuck = tips.is_none();
     let Some(tips) = tips else { return };
-    let gap = next.chase.begin_pass(next.gap_bytes(current), cx.now);
+    let offset = next.source_offset(current);
+    let gap = next.chase.begin_pass(current.file(), offset, current.tip().offset, cx.now);
     let job = cx.jobs.allocate_job_id();
     if let Holder::Core(shelf) =
         std::mem::replace(&mut next.holder, Holder::Job { job, read_bytes: 0 })

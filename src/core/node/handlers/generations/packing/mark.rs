@@ -29,6 +29,9 @@ pub(super) enum MarkState {
     Watching { pack_seq: Seq },
     /// `file_bytes`, `garbage_bytes`: the length of the file, and the garbage in its index, when the job began.
     Running { job: u64, file_bytes: u64, garbage_bytes: u64, extension: Option<Extension> },
+    /// The mark is to be extended once the transaction `awaited` is committed. Before that, an extension could not get
+    /// past the commits that have called for it.
+    Extendable { marked: Box<MarkResult>, awaited: Seq, last: Option<Extension> },
     /// The pack is to be cancelled. If it still exists after a while, the mark is tried again.
     Failed { retry_timer: RetryTimer },
     /// From now on commits that refer to dead objects are refused.
@@ -43,12 +46,13 @@ pub(super) enum MarkState {
 
 impl Stage for MarkState {
     fn may_become(&self, next: &MarkState) -> bool {
-        use MarkState::{Done, Failed, No, Running, Watching};
+        use MarkState::{Done, Extendable, Failed, No, Running, Watching};
         matches!(
             (self, next),
             (No, Watching { .. } | Running { .. } | Done { .. })
                 | (Watching { .. }, No | Running { .. })
-                | (Running { .. }, No | Running { .. } | Failed { .. } | Done { .. })
+                | (Running { .. }, No | Extendable { .. } | Failed { .. } | Done { .. })
+                | (Extendable { .. }, No)
                 | (Failed { .. }, No)
         )
     }
@@ -107,6 +111,7 @@ impl PackRun {
             }
             MarkState::Watching { pack_seq } => self.start_mark_if_settled(pack, *pack_seq, cx),
             MarkState::Running { extension: Some(_), .. } => self.note_gap_of_extension(cx),
+            MarkState::Extendable { .. } => self.extend_mark_if_settled(cx),
             MarkState::Failed { retry_timer: proposed } if is_proposal_due(*proposed, cx) => {
                 self.mark_state.enter(MarkState::No);
             }
@@ -128,7 +133,7 @@ impl PackRun {
                 cx,
             );
             slog::info!(cx.log, "pack: marking"; "generation" => pack.generation.0, "at" => pack_seq.0);
-            self.start_phase(cx.now);
+            self.start_phase(cx);
             cx.request_heartbeat();
         }
     }
@@ -149,7 +154,7 @@ impl PackRun {
         }
     }
 
-    /// The job of an extension that has failed to gain on the clients.
+    /// The job of an extension that has failed to catch up with the clients.
     pub fn losing_mark_job(&self) -> Option<u64> {
         let MarkState::Running { job, extension, .. } = self.mark_state else { return None };
         extension?.chase.is_losing().then_some(job)
@@ -213,7 +218,13 @@ impl PackRun {
             cx.drop_on_other_thread(marked);
             self.propose_seal(cx);
         } else if has_rounds_left {
-            self.extend_mark(marked, last, cx);
+            let awaited = if !mutant!(MarkRepeatsInVain) { cx.file.tip().seq } else { marked.f };
+            self.mark_state.enter(MarkState::Extendable {
+                marked: Box::new(marked),
+                awaited,
+                last,
+            });
+            self.extend_mark_if_settled(cx);
         } else {
             self.mark_state.enter(MarkState::No);
             cx.drop_on_other_thread(marked);
@@ -221,6 +232,24 @@ impl PackRun {
                 "clients link garbage again faster than the mark can follow",
                 cx,
             );
+        }
+    }
+
+    fn extend_mark_if_settled(&mut self, cx: &mut Context) {
+        if !self.does_mark_await_commit(cx)
+            && let MarkState::Extendable { marked, last, .. } = self.mark_state.enter(MarkState::No)
+        {
+            self.extend_mark(*marked, last, cx);
+        }
+    }
+
+    /// Whether the mark can continue only when transactions that the master has written are committed and durable.
+    pub(super) fn does_mark_await_commit(&self, cx: &Context) -> bool {
+        match self.mark_state {
+            MarkState::Watching { pack_seq: awaited } | MarkState::Extendable { awaited, .. } => {
+                settled_seq(cx) < awaited
+            }
+            _ => false,
         }
     }
 
@@ -232,7 +261,8 @@ impl PackRun {
         if last.is_some() {
             chase.end_pass(cx.settings.rate, cx.now);
         }
-        let gap = chase.begin_pass(cx.file.tip().offset - from_offset, cx.now);
+        let gap =
+            chase.begin_pass(cx.file.shelf().file(), from_offset, cx.file.tip().offset, cx.now);
         let mark =
             MarkJob::extend(cx.file.shelf().name().to_string(), marked, cut_seq).chasing(gap);
         let count = last.map_or(1, |last| last.count + 1);

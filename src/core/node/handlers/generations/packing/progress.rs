@@ -43,7 +43,7 @@ impl PackRun {
             }
             (_, BuildState::Making { base, .. }) if base.is_building() => "build".into(),
             (_, BuildState::Making { .. }) => "verify".into(),
-            (MarkState::Watching { .. } | MarkState::Running { .. }, _) => "mark".into(),
+            _ if self.is_marking() => "mark".into(),
             _ if self.restore_fetch().is_some_and(BaseFetch::is_downloading) => "fetch".into(),
             _ if let Some(why) = self.restore.why_cannot_build() => {
                 PackObstacle::LacksState(why).to_string()
@@ -57,7 +57,13 @@ impl PackRun {
             _ => 0,
         };
         let ran_us = cx.now.mono_us.saturating_sub(self.phase_started_at.mono_us).max(1);
-        let bytes_per_s = u128::from(done) * 1_000_000 / u128::from(ran_us);
+        let per_s = |bytes: u64| (u128::from(bytes) * 1_000_000 / u128::from(ran_us)) as u64;
+        let added_bytes = match self.build_state {
+            BuildState::Following { .. } => {
+                cx.file.tip().offset.saturating_sub(self.phase_started_file_bytes)
+            }
+            _ => 0,
+        };
         let base_hash = match self.new_base().and_then(NewBase::built) {
             Some((built, _)) => Some(built.base_hash),
             None => cx.file.next_file().map(NextGenerationFile::base_hash),
@@ -71,7 +77,9 @@ impl PackRun {
             is_base_wrong: self.is_base_wrong,
             done_bytes: done,
             total_bytes: total,
-            bytes_per_s: bytes_per_s as u64,
+            bytes_per_s: per_s(done),
+            added_bytes_per_s: per_s(added_bytes),
+            awaits_commit: self.does_mark_await_commit(cx),
             ..Default::default()
         })
     }

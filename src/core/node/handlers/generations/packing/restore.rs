@@ -131,7 +131,7 @@ impl PackRun {
         };
         let mark = MarkJob::new(file, Seq(source.seq));
         let job = jobs::start_job(GenerationJob::Mark, Job::Mark(mark), cx);
-        self.start_phase(cx.now);
+        self.start_phase(cx);
         let file_bytes = cx.file.tip().offset;
         self.mark_state.enter(MarkState::Running {
             job,

@@ -120,8 +120,8 @@ fn a_job_reads_nothing_uncommitted_until_the_node_has_promised() {
     assert_eq!(run_passes(&mut core, 0), (0, 0));
     // The switch began because enough nodes had reported that they are ready. So none of them may report otherwise.
     core.role.promise_epoch(Epoch(5), &mut core.cx);
-    assert!(core.cx.file.is_next_file_catching_up());
-    assert_eq!(core.urgent_jobs().len(), 1);
+    assert!(local_file::does_report_wait_for_next_file(&core.cx));
+    assert!(!core.urgent_jobs().is_empty());
     assert_eq!(run_passes(&mut core, 0), (1, 0));
     assert!(core.cx.file.next_complete().is_some());
 }

@@ -98,7 +98,7 @@ fn do_others_hold_all(cx: &Context) -> bool {
 }
 
 /// The last transaction that this node's file shares with the cluster's history. None if the state does not tell.
-fn last_shared_tip(cx: &Context) -> Option<Tip> {
+pub(super) fn last_shared_tip(cx: &Context) -> Option<Tip> {
     let tip = cx.file.tip();
     if cx.file.committed() == tip.seq || mutant!(OrphansGivenUp) {
         return Some(tip);
