@@ -2,7 +2,9 @@
 //! `crash_enumeration` have all of them.
 
 macro_rules! scenario_test {
-    ($story:ident, $seeds:literal, $may_miss:literal, thorough) => {};
+    ($story:ident, $seeds:literal, $may_miss:literal, thorough) => {
+        const _: fn(&mut packmaster_sim::scenario::Setup) = $story;
+    };
     ($story:ident, $seeds:literal, $may_miss:literal) => {
         mod $story {
             /// With the fewest seeds of which one must reach the story's situation.
