@@ -257,6 +257,12 @@ impl Proxy {
         self.enrollment.sessions.memory_waits()
     }
 
+    /// Panics if the state breaks a rule that the code relies on. The simulator calls this after its steps.
+    #[doc(hidden)]
+    pub fn check_invariants(&self) {
+        self.enrollment.sessions.check_invariants();
+    }
+
     /// For the simulator, whose commits are small. It holds until the cluster forgets this proxy.
     #[doc(hidden)]
     pub fn with_large_commit_threshold(mut self, bytes: u64) -> Proxy {

@@ -13,7 +13,7 @@ use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use super::sessions::Sessions;
-use super::sessions::session::CommitInFlight;
+use super::sessions::wait_state::CommitInFlight;
 use super::waits::WaitTally;
 use crate::types::{ConnId, Now, Oid};
 

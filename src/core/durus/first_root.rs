@@ -16,7 +16,7 @@ use super::oids::{SessionHost, SessionKey};
 use super::requests::RequestToMaster;
 use super::sessions::Sessions;
 use super::sessions::node::{CommittedStateView, SessionAction};
-use super::sessions::session::{CommandAwaitingSeq, WaitState};
+use super::sessions::wait_state::{CommandAwaitingSeq, WaitState};
 use crate::delays::FIRST_ROOT_WAIT_MS;
 use crate::types::{BootId, ConnId, Now, Oid, Seq};
 
@@ -108,7 +108,6 @@ impl Sessions {
         out: &mut Vec<SessionAction>,
     ) {
         let id = self.next_request_id();
-        self.session_by_request_id.insert(id, conn);
         self.set_wait_state(conn, WaitState::FirstRoot { request_id: id }, now);
         // So that the master is told when this session ends.
         self.sessions.get_mut(&conn).expect("an open session").may_hold_oids_on_master = true;
@@ -125,17 +124,19 @@ impl Sessions {
         view: &dyn CommittedStateView,
         out: &mut Vec<SessionAction>,
     ) {
-        let Some(conn) = self.session_by_request_id.get(&id).copied() else { return };
+        let Some(conn) = self.waiters.session_of_request(id) else { return };
         let session = self.sessions.get_mut(&conn).expect("each request has a session");
-        let Some(WaitState::FirstRoot { .. }) = session.wait_state else { return };
-        session.wait_state = None;
-        self.session_by_request_id.remove(&id);
+        let Some(WaitState::FirstRoot { .. }) = session.stage.wait() else { return };
+        self.waiters.end_wait(conn, &mut session.stage);
         if seq == Seq(0) {
             let done = self.load(conn, Cow::Borrowed(&[Oid::ROOT]), now, view, out);
             return self.continue_or_close_session(conn, done, now, view, out);
         }
-        self.set_wait_state(conn, WaitState::Visible(seq, CommandAwaitingSeq::FirstRoot), now);
-        self.awaiting_visible_seq.insert((seq, conn));
+        self.set_wait_state(
+            conn,
+            WaitState::until_visible(seq, CommandAwaitingSeq::FirstRoot),
+            now,
+        );
         self.wake_waiters(now, view, out);
     }
 }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::sessions::Sessions;
 use super::sessions::node::SessionAction;
-use super::sessions::session::WaitState;
+use super::sessions::wait_state::WaitState;
 use crate::delays::RetryTimer;
 use crate::types::Now;
 
@@ -45,7 +45,9 @@ fn awaited_transfer(state: &WaitState) -> Option<Moving> {
     match state {
         WaitState::Commit(_) | WaitState::Room => Some(Moving::Commit),
         WaitState::Prefetch(_) => Some(Moving::Record),
-        WaitState::Sync(_) | WaitState::Visible(..) | WaitState::Turn { .. } => Some(Moving::Link),
+        WaitState::Sync(_) | WaitState::Visible { .. } | WaitState::Turn { .. } => {
+            Some(Moving::Link)
+        }
         WaitState::NewOids { .. } | WaitState::FirstRoot { .. } => Some(Moving::Link),
         WaitState::Bulk(_)
         | WaitState::Invalidations(_)
@@ -69,14 +71,14 @@ impl Sessions {
         }
         for (conn, session) in &mut self.sessions {
             // The answer with oids has no place for a notice.
-            let state = session.wait_state.as_ref().filter(|state| {
+            let state = session.stage.wait().filter(|state| {
                 !matches!(state, WaitState::NewOids { .. } | WaitState::FirstRoot { .. })
             });
             if state
                 .and_then(awaited_transfer)
                 .is_some_and(|awaited| moving == awaited || moving == Moving::Link)
             {
-                session.send_notice_if_due(*conn, session.waiting_since, now, out);
+                session.send_notice_if_due(*conn, session.stage.since(), now, out);
             }
         }
     }

@@ -10,9 +10,7 @@
 //! changes after it. The first command that reads asks again, so that a client that comes from another node sees here
 //! what was acknowledged there.
 //!
-//! **Syncs.** Sessions share their requests for the committed position, in *rounds*. A command may only use the answer
-//! to a request that was sent after the command arrived. So commands that arrive during a round wait for the next one.
-//! A node has one round at a time. A proxy that is far from the nodes has several, so that no command waits for two.
+//! **Waits.** `stage` owns what each session waits for, and `timeouts` says for how long. Syncs wait in `sync_rounds`.
 //!
 //! **Shares of work.** A session gets a bounded amount of work at a time (`WorkBudgetUsed`). Long bulk loads, many
 //! commands sent ahead and long lists of invalid oids continue in later shares, after other sessions and the rest of
@@ -44,15 +42,22 @@ pub(super) mod node;
 pub(super) mod saved;
 pub(super) mod saved_waits;
 pub(super) mod session;
+pub(super) mod stage;
+pub(super) mod sync_rounds;
+mod timeouts;
+pub(super) mod wait_state;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use serde::{Deserialize, Serialize};
 
 use self::close::CloseReason;
 use self::node::SessionAction;
-use self::session::{CommitInFlight, Session, WaitState};
+use self::session::Session;
+use self::stage::Waiters;
+use self::sync_rounds::{CommittedSeqWaiter, SyncRounds};
+use self::wait_state::{CommitInFlight, WaitState};
 use super::activity::{ActivityCounters, RecentCommitLatency, RecentOutcomeCounts};
 use super::caches::invalidations::ChangeLog;
 use super::caches::still_cached::{RemovedOidCacheScan, RemovedOidsStillCached};
@@ -60,20 +65,10 @@ use super::limits::{Limits, ListenerPolicy};
 use super::progress::TransferProgress;
 use super::reads::snapshots::SnapshotLosses;
 use super::requests::RequestToMaster;
-use super::turns::LastCollision;
 use super::turns::delayed_syncs::DelayedSync;
+use super::turns::{LastCollision, TurnOwners};
 use super::waits::ClientName;
-use crate::delays::CONFLICT_SHOWN_MS;
 use crate::types::{BootId, CommitId, ConnId, Generation, Now, Oid, Seq};
-
-/// Who waits for a committed position.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum CommittedSeqWaiter {
-    /// A session that was just opened.
-    Start(ConnId),
-    /// The session's current command.
-    Command(ConnId),
-}
 
 /// All client connections of one node.
 #[derive(Default, Serialize, Deserialize)]
@@ -84,8 +79,8 @@ pub struct Sessions {
     boot: BootId,
     pub(super) transfer_progress: TransferProgress,
     pub(super) sessions: BTreeMap<ConnId, Session>,
-    /// The sessions that have got an attempt turn, and have neither ended it nor been overtaken.
-    pub(super) attempt_turn_holders: BTreeSet<ConnId>,
+    pub(super) waiters: Waiters,
+    pub(super) turn_owners: TurnOwners,
     pub(super) client_names: BTreeMap<ConnId, ClientName>,
     pub(super) last_collision: LastCollision,
     /// The master has changed since the last tick, and knows no turns.
@@ -102,26 +97,12 @@ pub struct Sessions {
     pub(super) survey: Option<RemovedOidCacheScan>,
     pub(super) removed_oids_still_cached: Option<RemovedOidsStillCached>,
     pub(super) last_id: u64,
-    /// The sessions whose requests are not answered yet, by request id. Syncs are in `sync_waiters`.
-    pub(super) session_by_request_id: BTreeMap<u64, ConnId>,
-    /// The sessions that wait for each outstanding sync request, by its id.
-    pub(super) sync_waiters: BTreeMap<u64, Vec<CommittedSeqWaiter>>,
-    concurrent_syncs_max: usize,
-    pub(super) waiters_for_next_sync: Vec<CommittedSeqWaiter>,
+    sync_rounds: SyncRounds,
     /// Syncs that begin when the commit of another session is decided, oldest first.
     pub(super) delayed_syncs: Vec<DelayedSync>,
     pub(super) local_sync_count: u64,
-    /// Sessions that continue when a seq becomes visible on this node.
-    pub(super) awaiting_visible_seq: BTreeSet<(Seq, ConnId)>,
-    /// Sessions whose commit is visible on this node, but whose clients may not be told yet.
-    pub(super) awaiting_acknowledged_seq: BTreeSet<(Seq, ConnId)>,
     /// Sessions that wait for their next share of work, in order. Some may have ended.
     pub(super) work_queue: VecDeque<ConnId>,
-    /// Sessions that will continue a load, with the seq as of which it is answered.
-    pub(super) unfinished_bulk_loads: BTreeSet<(Seq, ConnId)>,
-    pub(super) awaiting_repair: BTreeSet<ConnId>,
-    session_timeouts: BTreeSet<(u64, ConnId)>,
-    pub(super) pending_commit_bytes: u64,
     admission: admission::CommitAdmission,
     /// Memory as limited by `clients_bytes_max`. Each session's part is updated when it does something.
     total_memory_bytes: u64,
@@ -176,7 +157,6 @@ impl Sessions {
             transfer_progress: TransferProgress::default(),
             change_log: ChangeLog::new(applied, generation),
             generation_reported_as_seen: generation,
-            concurrent_syncs_max: 1,
             ..Sessions::default()
         }
     }
@@ -215,7 +195,7 @@ impl Sessions {
     }
 
     pub(super) fn close_if_input_ended(&mut self, conn: ConnId, out: &mut Vec<SessionAction>) {
-        let is_over = |session: &Session| session.has_input_ended && session.wait_state.is_none();
+        let is_over = |session: &Session| session.has_input_ended && !session.stage.is_waiting();
         if self.sessions.get(&conn).is_some_and(is_over) {
             self.close(conn, CloseReason::Finished, out);
         }
@@ -253,9 +233,7 @@ impl Sessions {
         let stores = |commit: &CommitInFlight| {
             commit.records.iter().any(|(oid, _)| session.revoked_oids.contains(oid))
         };
-        let is_open =
-            matches!(&session.wait_state, Some(WaitState::Commit(commit)) if stores(commit));
-        if !session.revoked_oids.is_empty() && !is_open {
+        if !session.revoked_oids.is_empty() && !session.stage.commit().is_some_and(stores) {
             self.close(conn, CloseReason::Revoked, out);
         }
     }
@@ -281,27 +259,32 @@ impl Sessions {
     /// Whether the answer to this Sync, Commit, NewOids, Turn or FirstRoot still matters. If not, the request can be
     /// dropped.
     pub fn is_request_outstanding(&self, id: u64) -> bool {
-        self.session_by_request_id.contains_key(&id) || self.sync_waiters.contains_key(&id)
+        self.session_of_request(id).is_some() || self.sync_rounds.is_running(id)
+    }
+
+    /// The session that waits for the answer to this request, unless that is a sync.
+    pub(super) fn session_of_request(&self, id: u64) -> Option<ConnId> {
+        self.waiters.session_of_request(id).or_else(|| self.turn_owners.session_of_request(id))
     }
 
     /// Whether the client of this request has closed its connection. That looks like the end of its input.
     pub fn has_client_left(&self, id: u64) -> bool {
-        let session = self.session_by_request_id.get(&id).and_then(|conn| self.sessions.get(conn));
+        let session = self.session_of_request(id).map(|conn| &self.sessions[&conn]);
         session.is_some_and(|session| session.is_closed || session.has_input_ended)
     }
 
     /// The time at which [`Sessions::tick`] must be called, in microseconds of the monotonic clock. It is 0 if work is
     /// waiting, and None if nothing is scheduled.
     pub fn deadline(&self) -> Option<u64> {
-        let timer = self.session_timeouts.first().map(|(at, _)| *at);
+        let timer = self.waiters.next_timeout().map(|(due_us, _)| due_us);
         let delayed = self.delayed_syncs.first().map(|sync| sync.due_us);
-        let at_once = (self.survey.is_some() || self.may_send_sync_request()).then_some(0);
+        let at_once = (self.survey.is_some() || self.sync_rounds.is_next_due()).then_some(0);
         [timer, delayed, at_once].into_iter().flatten().min()
     }
 
     /// The oldest state that a load in progress still reads (`CommittedStateView::load_as_of_seq`).
     pub fn oldest_bulk_load_seq(&self) -> Option<Seq> {
-        self.unfinished_bulk_loads.first().map(|(as_of, _)| *as_of)
+        self.waiters.oldest_load_seq()
     }
 
     /// Whether [`Sessions::run_queued_work`] has something to do.
@@ -312,7 +295,7 @@ impl Sessions {
     /// Whether [`Sessions::wake_waiters`] has something to do although nothing new is visible: a session has waited
     /// long enough and continues without its turn, or without the transaction that it has waited for.
     pub fn needs_wake(&self) -> bool {
-        self.awaiting_visible_seq.first().is_some_and(|(seq, _)| *seq == Seq(0))
+        self.waiters.next_visible(Seq(0)).is_some()
     }
 
     /// Closes clients that stalled and sessions that waited too long, and continues the survey after a pack.
@@ -324,95 +307,10 @@ impl Sessions {
         if std::mem::take(&mut self.must_request_turns_again) {
             self.request_turns_from_new_master(now, out);
         }
-        while let Some(&(due_us, conn)) = self.session_timeouts.first()
+        while let Some((due_us, conn)) = self.waiters.next_timeout()
             && due_us <= now.mono_us
         {
             self.on_session_timeout(conn, now, out);
-        }
-    }
-
-    fn on_session_timeout(&mut self, conn: ConnId, now: Now, out: &mut Vec<SessionAction>) {
-        // A transfer may have made progress since the timer was set.
-        self.update_timeout_and_memory(conn);
-        let session = self.sessions.get(&conn).expect("a timer has a session");
-        if session.timeout_due_us.is_none_or(|due_us| due_us > now.mono_us) {
-            return;
-        }
-        let waited_ms = now.since_ms(session.waiting_since);
-        let silent_ms = now.since_ms(session.last_activity_time);
-        let unanswered = |what| CloseReason::Unanswered { what, waited_ms };
-        let reason = match session.wait_state {
-            Some(WaitState::Turn { then, .. }) => {
-                return self.continue_without_turn(conn, then, now, out);
-            }
-            _ if session.fallback_seq.is_some() => return self.stop_awaiting_uncommitted(conn),
-            Some(WaitState::Room) => {
-                let what = "a commit was not read, since other long commits have used the memory all that time";
-                CloseReason::limit_exceeded(
-                    super::WAIT_MAX,
-                    self.limits.wait_max_ms / 1000,
-                    what.into(),
-                )
-            }
-            None if silent_ms < self.limits.command_max_ms => {
-                return self.enforce_minimum_input_rate(conn, now, out);
-            }
-            None => CloseReason::Stalled(silent_ms),
-            Some(WaitState::Repair(_)) => CloseReason::Damaged { waited_ms },
-            Some(WaitState::Commit(_)) => unanswered("a commit"),
-            Some(WaitState::NewOids { .. }) => unanswered("a request for oids"),
-            Some(WaitState::Prefetch(_)) => unanswered("a read of this node's disk"),
-            Some(_) => unanswered("a sync"),
-        };
-        if matches!(session.wait_state, Some(WaitState::Commit(_))) && mutant!(UnknownSaidAsDone) {
-            let bytes = Bytes::from_static(&[super::wire::OKAY]);
-            out.push(SessionAction::Send { conn, bytes });
-        }
-        self.close(conn, reason, out);
-    }
-
-    /// Checks `command_bytes_per_s_min` for a command that has been incomplete for `command_max_ms`.
-    fn enforce_minimum_input_rate(&mut self, conn: ConnId, now: Now, out: &mut Vec<SessionAction>) {
-        let session = self.sessions.get_mut(&conn).expect("a timer has a session");
-        let (since, arrived) = std::mem::replace(&mut session.command_start_and_bytes, (now, 0));
-        let ms = now.since_ms(since);
-        let limit = self.limits.command_bytes_per_s_min;
-        if arrived >= limit.saturating_mul(ms) / 1000 {
-            return self.update_timeout_and_memory(conn);
-        }
-        let what = format!("{arrived} bytes of a command in {ms} ms");
-        self.close(conn, CloseReason::limit_exceeded("command_bytes_per_s_min", limit, what), out);
-    }
-
-    /// Updates the memory counted for the session, and sets its only timer for what it does now.
-    pub(super) fn update_timeout_and_memory(&mut self, conn: ConnId) {
-        let Some(session) = self.sessions.get_mut(&conn) else { return };
-        session.update_memory_total(&mut self.total_memory_bytes);
-        let inside = session.commit_base_seq.is_some() || !session.buffer.is_empty();
-        let at = match (&session.wait_state, inside) {
-            _ if session.is_closed => None,
-            (Some(WaitState::Turn { wait_ms, .. }), _) => Some((session.waiting_since, *wait_ms)),
-            (Some(_), _) if session.fallback_seq.is_some() => {
-                Some((session.waiting_since, CONFLICT_SHOWN_MS.min(self.limits.wait_max_ms / 2)))
-            }
-            // No timeout: this delay is caused by this node.
-            _ if session.is_waiting_for_work_share() => None,
-            (Some(state), _) => {
-                let from = self.transfer_progress.counted_from(session.waiting_since, state);
-                Some((from, self.limits.wait_max_ms))
-            }
-            // No timeout before the client has received all that it was sent. The shell watches that.
-            (None, true) if session.draining.is_some() => None,
-            (None, true) => Some((session.awaiting_input_since(), self.limits.command_max_ms)),
-            (None, false) => None,
-        };
-        let at = at.map(|(from, after_ms)| from.mono_us.saturating_add(after_ms * 1000));
-        if session.timeout_due_us != at {
-            if let Some(old) = session.timeout_due_us {
-                self.session_timeouts.remove(&(old, conn));
-            }
-            self.session_timeouts.extend(at.map(|at| (at, conn)));
-            session.timeout_due_us = at;
         }
     }
 
@@ -432,28 +330,23 @@ impl Sessions {
         waiter: CommittedSeqWaiter,
         out: &mut Vec<SessionAction>,
     ) {
-        self.waiters_for_next_sync.push(waiter);
+        self.sync_rounds.join_next(waiter);
         // A further round begins at the next tick, so that all syncs that have arrived together share it.
-        if self.sync_waiters.is_empty() {
+        if !self.sync_rounds.is_any_running() {
             self.send_shared_sync_request(out);
         }
     }
 
     /// Sets how many sync requests may be outstanding at the same time.
     pub fn set_concurrent_syncs_max(&mut self, rounds_max: usize) {
-        self.concurrent_syncs_max = rounds_max;
-    }
-
-    fn may_send_sync_request(&self) -> bool {
-        !self.waiters_for_next_sync.is_empty()
-            && self.sync_waiters.len() < self.concurrent_syncs_max
+        self.sync_rounds.set_running_max(rounds_max);
     }
 
     /// Sends one sync request for all waiting sessions, if there are any and not too many requests are outstanding.
     pub(super) fn send_shared_sync_request(&mut self, out: &mut Vec<SessionAction>) {
-        if self.may_send_sync_request() {
+        if self.sync_rounds.is_next_due() {
             let id = self.next_request_id();
-            self.sync_waiters.insert(id, std::mem::take(&mut self.waiters_for_next_sync));
+            self.sync_rounds.begin_next(id);
             out.push(SessionAction::Ask { id, ask: RequestToMaster::Sync });
         }
     }
@@ -497,29 +390,9 @@ impl Sessions {
         session.is_closed = true;
         session.buffer = BytesMut::new();
         let generation = session.invalid.known_generation();
-        let mut awaits_outcome = false;
-        match &session.wait_state {
-            Some(WaitState::Commit(commit)) => match commit.seq {
-                // The commit is stored, and the client that should be told is gone.
-                Some(seq) if !commit.has_master_answered => {
-                    self.awaiting_acknowledged_seq.remove(&(seq, conn));
-                    self.session_by_request_id.remove(&commit.request_id);
-                    self.pending_commit_bytes -= commit.data_bytes;
-                }
-                _ => awaits_outcome = true,
-            },
-            Some(WaitState::NewOids { request_id, .. } | WaitState::FirstRoot { request_id }) => {
-                self.session_by_request_id.remove(request_id);
-            }
-            Some(WaitState::Visible(seq, _)) => _ = self.awaiting_visible_seq.remove(&(*seq, conn)),
-            Some(WaitState::Repair(_)) => _ = self.awaiting_repair.remove(&conn),
-            Some(WaitState::Sync(_) | WaitState::Turn { .. } | WaitState::Commands) | None => {}
-            Some(WaitState::Bulk(_) | WaitState::Prefetch(_) | WaitState::Invalidations(_)) => {}
-            Some(WaitState::Room) => {}
-        }
-        if let Some(bulk) = session.wait_state.as_ref().and_then(WaitState::pending_bulk_load) {
-            self.unfinished_bulk_loads.remove(&(bulk.as_of_seq, conn));
-        }
+        // If the commit is visible, only its client would have waited for the acknowledgement.
+        let awaits_outcome =
+            session.stage.commit().is_some_and(|commit| commit.seq.is_none() || commit.is_settled);
         self.release_turn(conn, out);
         self.update_timeout_and_memory(conn);
         self.open_connection_count -= 1;
@@ -540,7 +413,7 @@ impl Sessions {
     /// Closes the sessions that are between two commands. So no client is left in doubt about a commit.
     pub fn close_idle_sessions(&mut self, reason: &CloseReason, out: &mut Vec<SessionAction>) {
         let is_idle =
-            |session: &Session| session.wait_state.is_none() && session.commit_base_seq.is_none();
+            |session: &Session| !session.stage.is_waiting() && session.commit_base_seq.is_none();
         let idle = self.sessions.iter().filter(|(_, session)| is_idle(session));
         let idle: Vec<ConnId> = idle.map(|(conn, _)| *conn).collect();
         idle.into_iter().for_each(|conn| self.close(conn, reason.clone(), out));
@@ -558,13 +431,8 @@ impl Sessions {
         // Commits with unknown outcome are dropped, too: they were based on the lost history.
         let unsettled: Vec<ConnId> = self.sessions.keys().copied().collect();
         unsettled.iter().for_each(|conn| self.remove_closed_session(*conn, out));
-        self.session_by_request_id.clear();
-        self.sync_waiters.clear();
-        self.waiters_for_next_sync.clear();
+        self.sync_rounds.clear();
         self.delayed_syncs.clear();
-        self.awaiting_visible_seq.clear();
-        self.awaiting_acknowledged_seq.clear();
-        self.pending_commit_bytes = 0;
     }
 
     /// Starts again without sessions, from the state `applied`. Request ids continue.
@@ -576,9 +444,33 @@ impl Sessions {
         self.removed_oids_still_cached = None;
     }
 
-    /// Removes a closed session that has no request outstanding.
+    /// Panics if the state breaks a rule that the code relies on.
+    pub fn check_invariants(&self) {
+        let all = || self.sessions.iter();
+        self.waiters.check_invariants(all().map(|(conn, session)| (*conn, &session.stage)));
+        self.turn_owners.check_invariants(all().map(|(conn, session)| (*conn, &session.turn)));
+        let delayed = self.delayed_syncs.iter().map(|sync| sync.conn);
+        let syncing = BTreeSet::from_iter(self.sync_rounds.commands().chain(delayed));
+        for (conn, session) in all() {
+            let wait = session.stage.wait();
+            invariant!(
+                matches!(wait, Some(WaitState::Sync(_))) == syncing.contains(conn),
+                "a session is in a round of syncs while it waits for one"
+            );
+            invariant!(
+                !matches!(wait, Some(WaitState::Turn { .. })) || session.turn.awaits_answer(),
+                "a session waits only for a turn that it has asked for"
+            );
+            let is_only_commit =
+                session.stage.commit().is_some() && session.turn.request().is_none();
+            invariant!(!session.is_closed || is_only_commit, "only a commit outlives its client");
+        }
+    }
+
+    /// Removes a closed session, and what it waits for.
     pub(super) fn remove_closed_session(&mut self, conn: ConnId, out: &mut Vec<SessionAction>) {
-        let session = self.sessions.remove(&conn).expect("a session is forgotten once");
+        let mut session = self.sessions.remove(&conn).expect("a session is forgotten once");
+        self.waiters.end_wait(conn, &mut session.stage);
         self.total_memory_bytes -= session.counted_memory_bytes;
         assert!(session.is_closed, "session {conn} is open");
         self.release_room(conn, out);

@@ -329,6 +329,7 @@ impl Core {
         if self.cx.has_exited() {
             return;
         }
+        self.clients.check_invariants();
         self.controller_runner.check_invariants(&self.cx);
         if let Some(replicator) = self.role.as_master().and_then(Master::replicator) {
             replicator.check_invariants(&self.cx);

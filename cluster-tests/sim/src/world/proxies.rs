@@ -384,6 +384,7 @@ impl World {
         if process.core.deadline() <= now.mono_us {
             process.core.step(now, Input::Tick, &mut out);
         }
+        process.core.check_invariants();
         self.proxies
             .stored_voters
             .extend(process.core.take_changed_voters().map(|voters| (proxy, voters)));

@@ -14,7 +14,8 @@ use super::still_cached::RemovedOidCacheScan;
 use crate::durus::requests::RequestToMaster;
 use crate::durus::sessions::Sessions;
 use crate::durus::sessions::node::{SessionAction, UncommittedTail};
-use crate::durus::sessions::session::{Session, WaitState};
+use crate::durus::sessions::session::Session;
+use crate::durus::sessions::wait_state::WaitState;
 use crate::durus::wire;
 use crate::types::{CommitId, ConnId, Generation, Now, Oid, Seq};
 
@@ -30,18 +31,13 @@ impl Sessions {
         if let Some(conn) = owner {
             let session = self.sessions.get_mut(&conn).expect("each request has a session");
             // The commit id comes from the master: a faulty one may name a request of this node that is not a commit.
-            if let Some(WaitState::Commit(commit)) = &mut session.wait_state {
-                if let Some(answered_seq) = commit.seq.replace(seq) {
-                    self.awaiting_visible_seq.remove(&(answered_seq, conn));
-                }
-                let may_answer = commit.has_master_answered;
-                session.on_own_commit(conn, &self.change_log, session.waiting_since);
-                // If the client has gone, the session needs only the outcome, not the permission to answer.
-                if may_answer || session.is_closed || mutant!(ShownIsTold) {
-                    self.awaiting_visible_seq.insert((seq, conn))
-                } else {
-                    self.awaiting_acknowledged_seq.insert((seq, conn))
-                };
+            if session.stage.commit().is_some() {
+                session.on_own_commit(conn, &self.change_log, session.stage.since());
+                self.waiters.update_commit(conn, &mut session.stage, |commit| {
+                    commit.seq = Some(seq);
+                    // If the client has gone, the session needs only the outcome, not the permission to answer.
+                    commit.is_settled |= session.is_closed || mutant!(ShownIsTold);
+                });
             }
         }
         self.advance_change_log_trim(oids.len());
@@ -62,7 +58,7 @@ impl Sessions {
             let Some((conn, session)) = live.next() else { return self.change_log.end_trim_pass() };
             self.change_log.advance_session_cursor(*conn, &mut session.invalid);
             // A commit in progress may store objects that are not in `read_set` yet.
-            let takes_part = session.wait_state.is_some() || session.commit_base_seq.is_some();
+            let takes_part = session.stage.is_waiting() || session.commit_base_seq.is_some();
             let Session { invalid, read_set, .. } = session;
             let bytes_max = IDLE_INVALID_SET_BYTES_MAX;
             self.change_log.shrink_idle_invalidations(invalid, takes_part, read_set, bytes_max);
@@ -74,7 +70,7 @@ impl Sessions {
         if self.commit_id_of_request(count) != commit_id {
             return None;
         }
-        self.session_by_request_id.get(&count).copied()
+        self.waiters.session_of_request(count)
     }
 
     /// Records that the visible seq has jumped to `to`, skipping transactions, because the node switched to another
@@ -140,7 +136,7 @@ impl Sessions {
         session.take_snapshot(log, now);
         if !changed.is_disjoint(&session.read_set) {
             // Without its turn, this commit might have been refused.
-            if session.commit_base_seq.is_some() && session.requested_turn.is_some() {
+            if session.commit_base_seq.is_some() && session.turn.request().is_some() {
                 self.last_collision.record_collision(now);
             }
             session.contention.on_cache_invalidated(self.last_collision, now);
@@ -155,7 +151,11 @@ impl Sessions {
         let first = wire::invalid_oids(&mut changed, at_once);
         session.send(conn, first, out);
         if !changed.is_empty() {
-            session.wait_state = Some(WaitState::Invalidations(changed));
+            self.waiters.change_stage(
+                conn,
+                &mut session.stage,
+                Some(WaitState::Invalidations(changed)),
+            );
         }
         if before != after {
             self.uncount_session_at(before);
@@ -182,7 +182,11 @@ impl Sessions {
         // If this answers `C`, the client has the complete answer only now.
         session.commit_data_awaited_since = now;
         if !rest.is_empty() {
-            session.wait_state = Some(WaitState::Invalidations(rest));
+            self.waiters.change_stage(
+                conn,
+                &mut session.stage,
+                Some(WaitState::Invalidations(rest)),
+            );
         }
     }
 

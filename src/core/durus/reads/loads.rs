@@ -10,8 +10,9 @@ use crate::durus::limits::Limits;
 use crate::durus::sessions::Sessions;
 use crate::durus::sessions::close::CloseReason;
 use crate::durus::sessions::node::{CommittedStateView, ReadError, SessionAction};
-use crate::durus::sessions::session::{
-    BulkLoadProgress, CommandAwaitingSeq, CommandToRepeat, OIDS_PER_WORK_SHARE, Session, WaitState,
+use crate::durus::sessions::session::{OIDS_PER_WORK_SHARE, Session};
+use crate::durus::sessions::wait_state::{
+    BulkLoadProgress, CommandAwaitingSeq, CommandToRepeat, WaitState,
 };
 use crate::durus::wire;
 use crate::milestones::{self, ConflictCause};
@@ -65,7 +66,7 @@ impl Sessions {
             LoadBatchOutcome::NotCached => (0, true),
             LoadBatchOutcome::Damaged => {
                 let command = CommandAwaitingSeq::Bulk(oids.into_owned());
-                self.wait_for_repair(conn, CommandToRepeat::All(command), now);
+                self.set_wait_state(conn, WaitState::Repair(CommandToRepeat::All(command)), now);
                 return Ok(());
             }
         };
@@ -162,7 +163,6 @@ impl Sessions {
             }
             Ok(answers.append_record_if_found(session, oid, version))
         };
-        self.unfinished_bulk_loads.remove(&(as_of, conn));
         let first = bulk.answered_count;
         let optional_bytes = &mut bulk.read_ahead_bytes_left;
         match load_share(session, &bulk.oids, first, optional_bytes, &self.limits, &mut find)? {
@@ -175,7 +175,7 @@ impl Sessions {
             }
             LoadBatchOutcome::NotCached => self.prefetch_and_suspend_load(conn, bulk, now, out),
             LoadBatchOutcome::Damaged => {
-                self.wait_for_repair(conn, CommandToRepeat::Rest(bulk), now)
+                self.set_wait_state(conn, WaitState::Repair(CommandToRepeat::Rest(bulk)), now)
             }
         }
         Ok(())

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::close::CloseReason;
 use super::node::SessionAction;
-use super::session::WaitState;
+use super::wait_state::WaitState;
 use super::{Sessions, open_session_mut};
 use crate::durus::memory::{self, CommitRoom};
 use crate::durus::waits::{Wait, WaitCause};
@@ -87,7 +87,7 @@ impl Sessions {
             return true;
         }
         // The commits that have the room may be waiting for this session's turn.
-        if session.requested_turn.is_some() && !mutant!(RoomWaitUntold) {
+        if session.turn.request().is_some() && !mutant!(RoomWaitUntold) {
             self.notify_master(RequestToMaster::AwaitsRoom { session: conn.0 }, out);
         }
         self.set_wait_state(conn, WaitState::Room, now);
@@ -113,7 +113,7 @@ impl Sessions {
         room.release(conn);
         for next in room.grant(limit.commit_bytes) {
             let Some(session) = open_session_mut(&mut self.sessions, next) else { continue };
-            session.wait_state = Some(WaitState::Commands);
+            self.waiters.change_stage(next, &mut session.stage, Some(WaitState::Commands));
             self.end_work_share(next, out);
             self.update_timeout_and_memory(next);
         }

@@ -5,10 +5,11 @@
 
 use bytes::Bytes;
 
+use super::Sessions;
 use super::close::CloseReason;
 use super::node::{CommittedStateView, SessionAction};
-use super::session::{CommandAwaitingSeq, CommitInFlight, WaitState};
-use super::{CommittedSeqWaiter, Sessions};
+use super::sync_rounds::CommittedSeqWaiter;
+use super::wait_state::{CommandAwaitingSeq, CommitInFlight, WaitState};
 use crate::durus::requests::MasterAnswer;
 use crate::durus::turns::Failure;
 use crate::durus::wire;
@@ -55,21 +56,17 @@ impl Sessions {
         view: &dyn CommittedStateView,
         out: &mut Vec<SessionAction>,
     ) {
-        if !self.sync_waiters.contains_key(&id) {
+        if !self.sync_rounds.is_running(id) {
             return;
         }
-        // The answer is also valid for all earlier rounds. So a session's start is never handled after its first
-        // command.
-        let later = self.sync_waiters.split_off(&(id + 1));
-        let answered = std::mem::replace(&mut self.sync_waiters, later);
-        for waiter in answered.values().flatten() {
+        for waiter in self.sync_rounds.end_up_to(id) {
             match waiter {
                 CommittedSeqWaiter::Start(conn) => {
-                    if let Some(session) = self.sessions.get_mut(conn) {
+                    if let Some(session) = self.sessions.get_mut(&conn) {
                         session.invalid.start_at(seq);
                     }
                 }
-                CommittedSeqWaiter::Command(conn) => self.defer_read_until_visible(*conn, seq),
+                CommittedSeqWaiter::Command(conn) => self.defer_read_until_visible(conn, seq),
             }
         }
         self.send_shared_sync_request(out);
@@ -79,21 +76,19 @@ impl Sessions {
     /// Lets the session's command read as soon as `seq` is visible on this node.
     fn defer_read_until_visible(&mut self, conn: ConnId, seq: Seq) {
         let Some(session) = self.sessions.get_mut(&conn) else { return };
-        session.wait_state = match session.wait_state.take() {
-            Some(WaitState::Sync(reading)) => {
-                let after = match reading {
-                    CommandAwaitingSeq::Sync => std::mem::take(&mut session.next_sync_awaits_seq),
-                    _ => Seq(0),
-                };
-                session.fallback_seq = (after > seq).then_some(seq);
-                let seq = seq.max(after);
-                self.awaiting_visible_seq.insert((seq, conn));
-                Some(WaitState::Visible(seq, reading))
-            }
+        let then = match self.waiters.end_wait(conn, &mut session.stage) {
+            Some(WaitState::Sync(then)) => then,
             // A client that leaves during a sync leaves no session behind.
             other => unreachable!("session {conn} waited for a sync, now for {other:?}"),
         };
-        if session.fallback_seq.is_some() {
+        let after = match then {
+            CommandAwaitingSeq::Sync => std::mem::take(&mut session.next_sync_awaits_seq),
+            _ => Seq(0),
+        };
+        let fallback_seq = (after > seq).then_some(seq);
+        let next = WaitState::Visible { seq: seq.max(after), fallback_seq, then };
+        self.waiters.change_stage(conn, &mut session.stage, Some(next));
+        if fallback_seq.is_some() {
             self.update_timeout_and_memory(conn);
         }
     }
@@ -101,7 +96,7 @@ impl Sessions {
     /// Handles a change of master, after which the transactions that sessions wait for may never become visible.
     pub fn on_new_master(&mut self) {
         self.must_request_turns_again = true;
-        let held = self.sessions.iter().filter(|(_, session)| session.fallback_seq.is_some());
+        let held = self.sessions.iter().filter(|(_, session)| session.awaits_uncommitted());
         let held: Vec<ConnId> = held.map(|(conn, _)| *conn).collect();
         held.into_iter().for_each(|conn| self.stop_awaiting_uncommitted(conn));
     }
@@ -109,13 +104,14 @@ impl Sessions {
     /// Stops the session's wait for an uncommitted transaction. Its command is answered at the next wake.
     pub(super) fn stop_awaiting_uncommitted(&mut self, conn: ConnId) {
         let session = self.sessions.get_mut(&conn).expect("the session exists");
-        let Some(synced) = session.fallback_seq.take() else { return };
-        let at = if synced <= self.change_log.last_seq() { Seq(0) } else { synced };
-        if let Some(WaitState::Visible(seq, _)) = &mut session.wait_state {
-            self.awaiting_visible_seq.remove(&(*seq, conn));
-            *seq = at;
-            self.awaiting_visible_seq.insert((at, conn));
-        }
+        let next = match self.waiters.end_wait(conn, &mut session.stage) {
+            Some(WaitState::Visible { fallback_seq: Some(needed), then, .. }) => {
+                let is_visible = needed <= self.change_log.last_seq();
+                WaitState::until_visible(if is_visible { Seq(0) } else { needed }, then)
+            }
+            other => unreachable!("session {conn} waited for a transaction, now for {other:?}"),
+        };
+        self.waiters.change_stage(conn, &mut session.stage, Some(next));
         self.update_timeout_and_memory(conn);
     }
 
@@ -128,17 +124,11 @@ impl Sessions {
     ) {
         self.resume_delayed_syncs(now, out);
         let applied = view.visible_seq();
-        while let Some(&(seq, conn)) = self.awaiting_visible_seq.first()
-            && seq <= applied
-        {
-            self.awaiting_visible_seq.pop_first();
+        while let Some(conn) = self.waiters.next_visible(applied) {
             self.resume_session_after_visible(conn, now, view, out);
         }
         let acknowledged = applied.min(view.acknowledgeable_seq());
-        while let Some(&(seq, conn)) = self.awaiting_acknowledged_seq.first()
-            && seq <= acknowledged
-        {
-            self.awaiting_acknowledged_seq.pop_first();
+        while let Some(conn) = self.waiters.next_acknowledged(acknowledged) {
             self.resume_session_after_visible(conn, now, view, out);
         }
     }
@@ -151,14 +141,13 @@ impl Sessions {
         out: &mut Vec<SessionAction>,
     ) {
         let session = self.sessions.get_mut(&conn).expect("a waiting session exists");
-        let done = match session.wait_state.take() {
-            Some(WaitState::Visible(_, reading)) => {
+        let done = match self.waiters.end_wait(conn, &mut session.stage) {
+            Some(WaitState::Visible { then, .. }) => {
                 if !session.has_synced {
                     session.has_synced = true;
                     session.take_snapshot(&self.change_log, now);
                 }
-                session.fallback_seq = None;
-                self.answer_from_visible_state(conn, reading, now, view, out)
+                self.answer_from_visible_state(conn, then, now, view, out)
             }
             Some(WaitState::Commit(commit)) => {
                 session.unused_oids.on_commit_stored(&commit.records);
@@ -204,12 +193,10 @@ impl Sessions {
         let command = DurusCommandKind::Commit(commit_id, commit.seq);
         let since = self.sessions[&conn].commit_timed_since();
         milestones::record_milestone(Milestone::Answered(command, since));
-        self.session_by_request_id.remove(&commit.request_id);
-        self.pending_commit_bytes -= commit.data_bytes;
         self.release_room(conn, out);
         let session = self.sessions.get_mut(&conn).expect("a commit has a session");
         session.restart_input_timeout(now);
-        session.contention.record_commit_duration(now.since_ms(session.waiting_since));
+        session.contention.record_commit_duration(now.since_ms(session.stage.since()));
         if session.is_closed {
             self.remove_closed_session(conn, out);
         } else {
@@ -218,19 +205,14 @@ impl Sessions {
     }
 
     /// The session that waits for this commit's outcome; None if this node knows that the commit is stored.
-    fn find_undecided_commit(&mut self, id: u64) -> Option<(ConnId, &mut CommitInFlight)> {
-        let conn = *self.session_by_request_id.get(&id)?;
-        match &mut self.sessions.get_mut(&conn)?.wait_state {
-            Some(WaitState::Commit(commit)) if commit.request_id == id && commit.seq.is_none() => {
-                Some((conn, commit))
-            }
-            _ => None,
-        }
+    fn find_undecided_commit(&self, id: u64) -> Option<ConnId> {
+        let conn = self.waiters.session_of_request(id)?;
+        self.sessions[&conn].stage.commit()?.seq.is_none().then_some(conn)
     }
 
     pub(super) fn take_undecided_commit(&mut self, id: u64) -> Option<(ConnId, CommitInFlight)> {
-        let (conn, _) = self.find_undecided_commit(id)?;
-        match self.sessions.get_mut(&conn)?.wait_state.take() {
+        let conn = self.find_undecided_commit(id)?;
+        match self.waiters.end_wait(conn, &mut self.sessions.get_mut(&conn)?.stage) {
             Some(WaitState::Commit(commit)) => Some((conn, commit)),
             other => unreachable!("session {conn} waited for a commit, now for {other:?}"),
         }
@@ -246,19 +228,16 @@ impl Sessions {
         view: &dyn CommittedStateView,
         out: &mut Vec<SessionAction>,
     ) {
-        let Some(conn) = self.session_by_request_id.get(&id).copied() else { return };
+        let Some(conn) = self.waiters.session_of_request(id) else { return };
         let session = self.sessions.get_mut(&conn).expect("each request has a session");
-        let Some(WaitState::Commit(commit)) = &mut session.wait_state else { return };
-        if commit.request_id != id || commit.has_master_answered {
+        if session.stage.commit().is_none_or(|commit| commit.is_settled) {
             return;
         }
-        commit.has_master_answered = true;
-        // If this node has already seen the commit in its own file, it uses the seq that it saw there.
-        if let Some(seen_seq) = commit.seq {
-            self.awaiting_acknowledged_seq.remove(&(seen_seq, conn));
-        }
-        let seq = *commit.seq.get_or_insert(seq);
-        self.awaiting_visible_seq.insert((seq, conn));
+        self.waiters.update_commit(conn, &mut session.stage, |commit| {
+            // If this node has already seen the commit in its own file, it uses the seq that it saw there.
+            commit.seq.get_or_insert(seq);
+            commit.is_settled = true;
+        });
         self.wake_waiters(now, view, out);
     }
 
@@ -313,7 +292,7 @@ impl Sessions {
     /// Handles the answer that others have committed since a commit's base: sends the commit again with the objects
     /// that the client may have read.
     pub fn resend_commit_with_read_set(&mut self, id: u64, out: &mut Vec<SessionAction>) {
-        if let Some((conn, _)) = self.find_undecided_commit(id) {
+        if let Some(conn) = self.find_undecided_commit(id) {
             self.forward_commit_to_master(conn, usize::MAX, out);
         }
     }
@@ -326,11 +305,10 @@ impl Sessions {
         view: &dyn CommittedStateView,
         out: &mut Vec<SessionAction>,
     ) {
-        let Some(conn) = self.session_by_request_id.get(&id).copied() else { return };
+        let Some(conn) = self.waiters.session_of_request(id) else { return };
         let session = self.sessions.get_mut(&conn).expect("each request has a session");
-        let Some(WaitState::NewOids { count, .. }) = session.wait_state else { return };
-        session.wait_state = None;
-        self.session_by_request_id.remove(&id);
+        let Some(&WaitState::NewOids { count, .. }) = session.stage.wait() else { return };
+        self.waiters.end_wait(conn, &mut session.stage);
         session.restart_input_timeout(now);
         let done = if oids.len() == count as usize {
             session.unused_oids.add_granted(oids);
@@ -346,16 +324,14 @@ impl Sessions {
     /// Closes the session whose request the master has refused: a rule was broken, or the outcome cannot be known.
     pub fn on_request_refused(&mut self, id: u64, why: &str, out: &mut Vec<SessionAction>) {
         let reason = CloseReason::Refused(why.to_string());
-        if let Some((conn, commit)) = self.take_undecided_commit(id) {
-            self.session_by_request_id.remove(&id);
-            self.pending_commit_bytes -= commit.data_bytes;
+        if let Some((conn, _)) = self.take_undecided_commit(id) {
             if self.sessions[&conn].is_closed {
                 self.remove_closed_session(conn, out);
             } else {
                 self.close(conn, reason, out);
             }
-        } else if let Some(conn) = self.session_by_request_id.get(&id).copied()
-            && matches!(self.sessions[&conn].wait_state, Some(WaitState::NewOids { .. }))
+        } else if let Some(conn) = self.waiters.session_of_request(id)
+            && matches!(self.sessions[&conn].stage.wait(), Some(WaitState::NewOids { .. }))
         {
             self.close(conn, reason, out);
         }

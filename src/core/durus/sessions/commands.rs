@@ -8,10 +8,10 @@ use bytes::{Bytes, BytesMut};
 use super::close::CloseReason;
 use super::no_space::REFUSAL_CAUSE_MARKER_OID;
 use super::node::{CommittedStateView, SessionAction, UncommittedTail};
-use super::session::{
-    CommandAwaitingSeq, CommandToRepeat, CommitInFlight, WaitState, WorkBudgetUsed,
-};
-use super::{CommittedSeqWaiter, Sessions, open_session_mut};
+use super::session::WorkBudgetUsed;
+use super::sync_rounds::CommittedSeqWaiter;
+use super::wait_state::{CommandAwaitingSeq, CommandToRepeat, CommitInFlight, WaitState};
+use super::{Sessions, open_session_mut};
 use crate::durus::Limits;
 use crate::durus::requests::{ForwardedCommit, RequestToMaster};
 use crate::durus::turns::is_thread_marker;
@@ -46,7 +46,7 @@ impl Sessions {
         session.command_start_and_bytes.1 += bytes.len() as u64;
         // The client's socket may have taken all data of its commit long ago. The first 4 bytes are their length.
         if session.commit_base_seq.is_some()
-            && session.wait_state.is_none()
+            && !session.stage.is_waiting()
             && session.buffer.len() > 4
         {
             session.send_notice_if_due(conn, session.commit_data_awaited_since, now, out);
@@ -55,9 +55,9 @@ impl Sessions {
         session.last_activity_time = now;
         // Input while a command waits means that the client does not wait for answers. While `Commands` waits, the
         // input may belong to an incomplete command; `run_next_command` finds out.
-        let is_answer_due = session.wait_state.is_some() && !session.awaits_room();
+        let is_answer_due = session.stage.is_waiting() && !session.awaits_room();
         session.is_pipelining |=
-            is_answer_due && !matches!(session.wait_state, Some(WaitState::Commands));
+            is_answer_due && !matches!(session.stage.wait(), Some(WaitState::Commands));
         let ahead = session.buffer.len() as u64;
         let waits = is_answer_due && !session.awaits_work_share_or_disk();
         if waits && ahead > self.limits.input_buffered_bytes_max {
@@ -133,7 +133,7 @@ impl Sessions {
         out: &mut Vec<SessionAction>,
     ) -> Result<bool, CloseReason> {
         let Some(session) = open_session_mut(&mut self.sessions, conn) else { return Ok(false) };
-        if session.wait_state.is_some() {
+        if session.stage.is_waiting() {
             return Ok(false);
         }
         if let Some((command, since)) = session.command_being_timed.take() {
@@ -141,7 +141,7 @@ impl Sessions {
         }
         let held = session.draining.is_some() || session.must_pause_for_output(&self.limits);
         if (held || session.work_budget_used.is_exhausted()) && !session.buffer.is_empty() {
-            session.wait_state = Some(WaitState::Commands);
+            self.waiters.change_stage(conn, &mut session.stage, Some(WaitState::Commands));
             return Ok(false);
         }
         let limits = session.listener_policy.effective_limits(&self.limits);
@@ -283,10 +283,7 @@ impl Sessions {
 
     pub(in crate::durus) fn set_wait_state(&mut self, conn: ConnId, waiting: WaitState, now: Now) {
         let session = self.sessions.get_mut(&conn).expect("an open session");
-        self.unfinished_bulk_loads
-            .extend(waiting.pending_bulk_load().map(|bulk| (bulk.as_of_seq, conn)));
-        session.wait_state = Some(waiting);
-        session.waiting_since = now;
+        self.waiters.begin_wait(conn, &mut session.stage, waiting, now);
     }
 
     /// Answers from this node's visible state, in one step, so that no commit can change the state in between.
@@ -383,10 +380,11 @@ impl Sessions {
     /// Lets the session wait for its next share instead of the disk. False if the session is gone.
     fn end_prefetch_wait(&mut self, conn: ConnId) -> bool {
         let Some(session) = open_session_mut(&mut self.sessions, conn) else { return false };
-        session.wait_state = match session.wait_state.take() {
-            Some(WaitState::Prefetch(bulk)) => Some(WaitState::Bulk(bulk)),
+        let next = match self.waiters.end_wait(conn, &mut session.stage) {
+            Some(WaitState::Prefetch(bulk)) => WaitState::Bulk(bulk),
             other => unreachable!("session {conn} waited for the disk, now for {other:?}"),
         };
+        self.waiters.change_stage(conn, &mut session.stage, Some(next));
         self.update_timeout_and_memory(conn);
         true
     }
@@ -404,7 +402,7 @@ impl Sessions {
             return;
         }
         session.restart_input_timeout(now);
-        let done = match session.wait_state.take() {
+        let done = match self.waiters.end_wait(conn, &mut session.stage) {
             Some(WaitState::Bulk(bulk)) => self.continue_bulk_load(conn, bulk, now, view, out),
             Some(WaitState::Invalidations(rest)) => {
                 self.send_more_invalidations(conn, rest, now, out);
@@ -416,17 +414,6 @@ impl Sessions {
         self.continue_or_close_session(conn, done, now, view, out);
     }
 
-    /// Suspends a command that needs data which is damaged on this node's disk.
-    pub(in crate::durus) fn wait_for_repair(
-        &mut self,
-        conn: ConnId,
-        rest: CommandToRepeat,
-        now: Now,
-    ) {
-        self.set_wait_state(conn, WaitState::Repair(rest), now);
-        self.awaiting_repair.insert(conn);
-    }
-
     /// Retries all sessions that wait for a repair, after a block was repaired or turned out to be beyond repair.
     pub fn resume_after_repair(
         &mut self,
@@ -434,10 +421,10 @@ impl Sessions {
         view: &dyn CommittedStateView,
         out: &mut Vec<SessionAction>,
     ) {
-        for conn in std::mem::take(&mut self.awaiting_repair) {
+        for conn in self.waiters.awaiting_repair().clone() {
             let session = self.sessions.get_mut(&conn).expect("a waiting session exists");
-            let since = session.waiting_since;
-            let done = match session.wait_state.take() {
+            let since = session.stage.since();
+            let done = match self.waiters.end_wait(conn, &mut session.stage) {
                 Some(WaitState::Repair(CommandToRepeat::All(reading))) => {
                     self.answer_from_visible_state(conn, reading, now, view, out)
                 }
@@ -447,16 +434,16 @@ impl Sessions {
                 other => unreachable!("session {conn} waited for a repair, now for {other:?}"),
             };
             if let Some(session) = self.sessions.get_mut(&conn)
-                && let Some(WaitState::Repair(_)) = session.wait_state
+                && let Some(WaitState::Repair(_)) = session.stage.wait()
             {
-                session.waiting_since = since;
+                session.stage.count_wait_from(since);
             }
             self.continue_or_close_session(conn, done, now, view, out);
         }
     }
 
     pub fn has_session_awaiting_repair(&self) -> bool {
-        !self.awaiting_repair.is_empty()
+        !self.waiters.awaiting_repair().is_empty()
     }
 
     fn on_new_oids_command(
@@ -491,7 +478,6 @@ impl Sessions {
         now: Now,
         out: &mut Vec<SessionAction>,
     ) {
-        self.session_by_request_id.insert(id, conn);
         self.set_wait_state(conn, WaitState::NewOids { request_id: id, count }, now);
         let ask = RequestToMaster::NewOids { session: conn.0, count };
         out.push(SessionAction::Ask { id, ask });
@@ -532,7 +518,7 @@ impl Sessions {
         let bytes = data.len() as u64;
         self.admission.check_size(bytes, wire::count_records(&data))?;
         let records = Arc::new(wire::split_records(&data, &self.limits)?);
-        let pending = self.pending_commit_bytes;
+        let pending = self.waiters.commit_bytes();
         let limit = self.limits.commits_waiting_bytes_max;
         if pending + bytes > limit {
             let what =
@@ -558,7 +544,7 @@ impl Sessions {
             records,
             data_bytes: bytes,
             seq: None,
-            has_master_answered: false,
+            is_settled: false,
         };
         self.start_commit_request(conn, commit, now, out);
         Ok(())
@@ -571,8 +557,6 @@ impl Sessions {
         now: Now,
         out: &mut Vec<SessionAction>,
     ) {
-        self.pending_commit_bytes += commit.data_bytes;
-        self.session_by_request_id.insert(commit.request_id, conn);
         self.set_wait_state(conn, WaitState::Commit(commit), now);
         self.forward_commit_to_master(conn, ATTACHED_READ_SET_BYTES_MAX, out);
     }
@@ -585,9 +569,7 @@ impl Sessions {
         out: &mut Vec<SessionAction>,
     ) {
         let session = &self.sessions[&conn];
-        let Some(WaitState::Commit(commit)) = &session.wait_state else {
-            unreachable!("session {conn} waits for a commit")
-        };
+        let commit = session.stage.commit().expect("the session waits for a commit");
         let read_set = session.read_set_if_small(touched_bytes_max.max(commit.data_bytes as usize));
         let forwarded = ForwardedCommit {
             commit_id: self.commit_id_of_request(commit.request_id),

@@ -6,10 +6,11 @@
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
+use super::Sessions;
 use super::node::{CommittedStateView, SessionAction};
 use super::saved_waits::encode_command_to_repeat;
 use super::session::Session;
-use super::{CommittedSeqWaiter, Sessions};
+use super::sync_rounds::CommittedSeqWaiter;
 use crate::durus::caches::invalidations::{ChangeLog, SessionInvalidations};
 use crate::durus::limits::ListenerPolicy;
 use crate::durus::oids::unused::UnusedOids;
@@ -68,11 +69,11 @@ struct SavedSession {
 impl Sessions {
     /// Whether no session waits for anything but its client, or for the memory of another client's commit.
     pub fn are_all_idle(&self) -> bool {
-        self.sync_waiters.is_empty()
+        !self.sync_rounds.is_any_running()
             && self
                 .sessions
                 .values()
-                .all(|session| session.wait_state.is_none() || session.awaits_room())
+                .all(|session| !session.stage.is_waiting() || session.awaits_room())
     }
 
     pub fn open_connections(&self) -> impl Iterator<Item = ConnId> {
@@ -84,7 +85,7 @@ impl Sessions {
     pub fn save(&mut self) -> SavedSessions {
         assert!(self.can_be_saved(), "a session is inside a command");
         let input = |session: &Session| {
-            let mut input = encode_command_to_repeat(session.wait_state.as_ref());
+            let mut input = encode_command_to_repeat(session.stage.wait());
             input.extend_from_slice(&session.buffer);
             input
         };
@@ -169,7 +170,7 @@ impl Sessions {
         let session = self.sessions.get_mut(&conn).expect("an open session");
         session.listener_policy = access;
         session.restart_input_timeout(now);
-        session.waiting_since = now;
+        session.stage.count_wait_from(now);
         if !session.has_synced {
             self.request_committed_seq(CommittedSeqWaiter::Start(conn), out);
         }

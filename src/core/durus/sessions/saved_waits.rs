@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Sessions;
 use super::node::SessionAction;
-use super::session::{BulkLoadProgress, CommandAwaitingSeq, CommitInFlight, WaitState};
+use super::wait_state::{BulkLoadProgress, CommandAwaitingSeq, CommitInFlight, WaitState};
 use crate::durus::reads::read_ahead;
 use crate::durus::turns::CommandAwaitingTurn;
 use crate::types::{ConnId, Generation, Now, Oid, Seq};
@@ -47,7 +47,7 @@ enum SavedWaitingCommand {
 /// The bytes of the waiting command if it must be executed again; otherwise none.
 pub(super) fn encode_command_to_repeat(waiting: Option<&WaitState>) -> Vec<u8> {
     let reading = match waiting {
-        Some(WaitState::Sync(reading) | WaitState::Visible(_, reading)) => reading,
+        Some(WaitState::Sync(reading) | WaitState::Visible { then: reading, .. }) => reading,
         Some(WaitState::FirstRoot { .. }) => &CommandAwaitingSeq::FirstRoot,
         Some(WaitState::Turn { then: CommandAwaitingTurn::Sync, .. }) => &CommandAwaitingSeq::Sync,
         Some(WaitState::Turn { .. }) => &CommandAwaitingSeq::Commit,
@@ -70,9 +70,9 @@ impl Sessions {
     /// Whether each session waits only for its client or for the cluster. Other waits end by themselves.
     pub fn can_be_saved(&self) -> bool {
         use WaitState::{Commit, FirstRoot, NewOids, Prefetch, Room, Sync, Turn, Visible};
-        let mut waits = self.sessions.values().flat_map(|session| &session.wait_state);
+        let mut waits = self.sessions.values().flat_map(|session| session.stage.wait());
         waits.all(|waiting| {
-            matches!(waiting, Sync(_) | Visible(..) | Turn { .. } | FirstRoot { .. })
+            matches!(waiting, Sync(_) | Visible { .. } | Turn { .. } | FirstRoot { .. })
                 || matches!(waiting, Prefetch(_) | Room | NewOids { .. } | Commit(_))
         })
     }
@@ -80,7 +80,7 @@ impl Sessions {
     /// Saves the waiting commands that [`Sessions::save`] leaves out.
     pub fn save_waiting_commands(&self) -> SavedWaitingCommands {
         let waits = self.sessions.iter().filter_map(|(conn, session)| {
-            let wait = match session.wait_state.as_ref()? {
+            let wait = match session.stage.wait()? {
                 WaitState::Prefetch(bulk) => SavedWaitingCommand::Load {
                     oids: bulk.oids.clone(),
                     answered_count: bulk.answered_count as u64,
@@ -140,7 +140,7 @@ impl Sessions {
                         records: Arc::new(records),
                         data_bytes,
                         seq: None,
-                        has_master_answered: false,
+                        is_settled: false,
                     };
                     self.start_commit_request(conn, commit, now, out);
                     if is_client_gone {

@@ -1,6 +1,4 @@
-//! One client connection: what it waits for, and what is known of its client. The module `sessions` says how they work.
-
-use std::sync::Arc;
+//! One client connection, and what is known of its client. The module `sessions` says how they work.
 
 use bytes::{Bytes, BytesMut};
 use roaring::RoaringTreemap;
@@ -8,6 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use super::close::CloseReason;
 use super::node::SessionAction;
+use super::stage::Stage;
+use super::wait_state::WaitState;
 use crate::durus::caches::invalidations::{ChangeLog, SessionInvalidations};
 use crate::durus::caches::stateless::has_none_as_state;
 use crate::durus::limits::{Limits, ListenerPolicy};
@@ -15,109 +15,10 @@ use crate::durus::oids::unused::UnusedOids;
 use crate::durus::reads::snapshots::Snapshot;
 use crate::durus::turns::delayed_syncs::RecentWrites;
 use crate::durus::turns::{
-    ClientThread, CommandAwaitingTurn, Contention, RequestedTurn, SYNCS_BETWEEN_ATTEMPTS_MAX,
-    StarvationTracker,
+    ClientThread, Contention, SYNCS_BETWEEN_ATTEMPTS_MAX, StarvationTracker, TurnStage,
 };
-use crate::types::{ConnId, Epoch, Generation, Now, Oid, Seq};
+use crate::types::{ConnId, Epoch, Now, Oid, Seq};
 use crate::{milestones, shelf};
-
-/// The command that a session executes once the seq that it waits for is visible on this node.
-#[derive(Debug, Serialize, Deserialize)]
-pub(in crate::durus) enum CommandAwaitingSeq {
-    Load(Oid),
-    /// Load the root, for a client that has waited until there is one.
-    FirstRoot,
-    Bulk(Vec<Oid>),
-    Sync,
-    Commit,
-}
-
-/// A commit that was sent to the master.
-#[derive(Debug, Serialize, Deserialize)]
-pub(in crate::durus) struct CommitInFlight {
-    pub request_id: u64,
-    pub base_seq: Seq,
-    pub uncommitted_tip_seen: Option<(Epoch, Seq)>,
-    pub records: Arc<Vec<(Oid, Bytes)>>,
-    /// Length of the data, as counted in `commits_waiting_bytes_max`.
-    pub data_bytes: u64,
-    /// The transaction that stores the commit, if known.
-    pub seq: Option<Seq>,
-    /// The master has answered, so the commit may be acknowledged to the client.
-    pub has_master_answered: bool,
-}
-
-/// What a session's current command waits for.
-#[derive(Debug, Serialize, Deserialize)]
-pub(in crate::durus) enum WaitState {
-    /// The answer to a sync request: the committed position.
-    Sync(CommandAwaitingSeq),
-    /// This seq must become visible on this node.
-    Visible(Seq, CommandAwaitingSeq),
-    /// The turn that the session has asked for. After `wait_ms` it continues without.
-    Turn {
-        then: CommandAwaitingTurn,
-        wait_ms: u64,
-    },
-    /// The master's answer to whether another client creates the first root.
-    FirstRoot {
-        request_id: u64,
-    },
-    /// The next share of work, to continue a load.
-    Bulk(BulkLoadProgress),
-    /// The next share of work, to send the remaining invalid oids.
-    Invalidations(RoaringTreemap),
-    /// A read of the disk, to continue a load.
-    Prefetch(BulkLoadProgress),
-    /// The next share of work, to continue with the input buffer.
-    Commands,
-    /// Memory for a commit. Its length has arrived, and its data is not read yet (`admission`).
-    Room,
-    /// The repair of damaged data.
-    Repair(CommandToRepeat),
-    NewOids {
-        request_id: u64,
-        count: u32,
-    },
-    Commit(CommitInFlight),
-}
-
-impl WaitState {
-    /// The load that will continue.
-    pub fn pending_bulk_load(&self) -> Option<&BulkLoadProgress> {
-        match self {
-            WaitState::Bulk(bulk)
-            | WaitState::Prefetch(bulk)
-            | WaitState::Repair(CommandToRepeat::Rest(bulk)) => Some(bulk),
-            _ => None,
-        }
-    }
-}
-
-/// What to repeat after a repair.
-#[derive(Debug, Serialize, Deserialize)]
-pub(in crate::durus) enum CommandToRepeat {
-    /// The whole command; nothing of it was answered.
-    All(CommandAwaitingSeq),
-    /// The rest of a load.
-    Rest(BulkLoadProgress),
-}
-
-/// A load that takes more than one share of work or waits for the disk. It is answered as of one state: no commit
-/// changes the result in between.
-#[derive(Debug, Serialize, Deserialize)]
-pub(in crate::durus) struct BulkLoadProgress {
-    pub oids: Vec<Oid>,
-    /// How many of `oids` are answered.
-    pub answered_count: usize,
-    /// Seq and generation that were visible on this node when the load began.
-    pub as_of_seq: Seq,
-    pub generation: Generation,
-    /// Those of `oids` that were invalid for the client at that time.
-    pub invalid_oids: RoaringTreemap,
-    /// If the load has a limit marker: how many bytes the remaining optional records may have (`read_ahead`).
-    pub read_ahead_bytes_left: Option<usize>,
-}
 
 /// The work done for a session in its present share.
 #[derive(Default, Serialize, Deserialize)]
@@ -153,8 +54,7 @@ pub(in crate::durus) struct Session {
     pub command_start_and_bytes: (Now, u64),
     /// The session's part of `Sessions::total_memory_bytes`.
     pub counted_memory_bytes: u64,
-    pub wait_state: Option<WaitState>,
-    pub waiting_since: Now,
+    pub stage: Stage,
     /// When the client was last told that a transfer makes progress.
     pub last_notice_time: Now,
     /// The load or sync that is not answered completely yet, and when it began.
@@ -169,14 +69,12 @@ pub(in crate::durus) struct Session {
     pub has_read_uncommitted_oids: bool,
     /// A transaction that made the last commit fail and may not be visible yet: the next sync waits for it.
     pub next_sync_awaits_seq: Seq,
-    /// While a command waits for a transaction that may never be committed: the seq that it really needs.
-    pub fallback_seq: Option<Seq>,
     /// When the client's commit command (`C`) arrived, and how long it waited for its answer.
     pub commit_command_at: Now,
     pub commit_command_wait_us: u64,
     /// When `C` was answered.
     pub commit_data_awaited_since: Now,
-    pub requested_turn: Option<RequestedTurn>,
+    pub turn: TurnStage,
     pub contention: Contention,
     /// The thread that uses the connection, if the client has named it.
     pub thread: Option<ClientThread>,
@@ -223,7 +121,6 @@ pub(in crate::durus) struct Session {
     pub has_input_ended: bool,
     /// The connection is closed, but the outcome of a commit is not known yet.
     pub is_closed: bool,
-    pub timeout_due_us: Option<u64>,
 }
 
 /// The next transaction after a conflict sees the newest state, whichever of the following syncs begins it.
@@ -237,7 +134,6 @@ impl Session {
             listener_policy,
             last_activity_time: now,
             command_start_and_bytes: (now, 0),
-            waiting_since: now,
             last_notice_time: now,
             commit_data_awaited_since: now,
             master_syncs_left: 1,
@@ -309,7 +205,7 @@ impl Session {
 
     /// When the data of the commit arrived, less the time for which `C` has waited for its answer.
     pub fn commit_timed_since(&self) -> Now {
-        let Now { mono_us, wall_us } = self.waiting_since;
+        let Now { mono_us, wall_us } = self.stage.since();
         let [mono_us, wall_us] =
             [mono_us, wall_us].map(|us| us.saturating_sub(self.commit_command_wait_us));
         Now { mono_us, wall_us }
@@ -325,19 +221,25 @@ impl Session {
         self.has_sent_version && !self.is_pipelining
     }
 
+    /// Whether a command waits for a transaction that may never be committed.
+    pub fn awaits_uncommitted(&self) -> bool {
+        matches!(self.stage.wait(), Some(WaitState::Visible { fallback_seq: Some(_), .. }))
+    }
+
     pub fn awaits_room(&self) -> bool {
-        matches!(self.wait_state, Some(WaitState::Room))
+        matches!(self.stage.wait(), Some(WaitState::Room))
     }
 
     /// Whether the session only waits for its next share of work.
     pub fn is_waiting_for_work_share(&self) -> bool {
         use WaitState::{Bulk, Commands, Invalidations};
-        matches!(self.wait_state, Some(Bulk(_) | Invalidations(_) | Commands))
+        matches!(self.stage.wait(), Some(Bulk(_) | Invalidations(_) | Commands))
     }
 
     /// Whether the session waits for this node: for its next share of work or for the disk.
     pub fn awaits_work_share_or_disk(&self) -> bool {
-        self.is_waiting_for_work_share() || matches!(self.wait_state, Some(WaitState::Prefetch(_)))
+        self.is_waiting_for_work_share()
+            || matches!(self.stage.wait(), Some(WaitState::Prefetch(_)))
     }
 
     pub fn send(&mut self, conn: ConnId, bytes: Bytes, out: &mut Vec<SessionAction>) {
@@ -352,11 +254,7 @@ impl Session {
     }
 
     fn unprocessed_input_bytes(&self) -> u64 {
-        let commit = match &self.wait_state {
-            Some(WaitState::Commit(commit)) => commit.data_bytes,
-            _ => 0,
-        };
-        self.buffer.len() as u64 + commit
+        self.buffer.len() as u64 + self.stage.commit().map_or(0, |commit| commit.data_bytes)
     }
 
     /// Restarts the time limit for the client's next input, after the session has answered or continued.

@@ -7,9 +7,10 @@
 use serde::{Deserialize, Serialize};
 
 use crate::delays::{COMMIT_TURN_WAIT_MS, CONTENTION_MS};
+use crate::durus::sessions::Sessions;
 use crate::durus::sessions::node::SessionAction;
-use crate::durus::sessions::session::{CommandAwaitingSeq, CommitInFlight, WaitState};
-use crate::durus::sessions::{CommittedSeqWaiter, Sessions};
+use crate::durus::sessions::sync_rounds::CommittedSeqWaiter;
+use crate::durus::sessions::wait_state::{CommandAwaitingSeq, CommitInFlight, WaitState};
 use crate::types::{ConnId, Now, Oid};
 
 /// A sync considers at most this many requests, and skips commits with more objects than this.
@@ -27,7 +28,7 @@ pub(in crate::durus) struct RecentWrites {
 /// A sync that waits for the commit of another session.
 #[derive(Serialize, Deserialize)]
 pub(in crate::durus) struct DelayedSync {
-    conn: ConnId,
+    pub conn: ConnId,
     commit_request_id: u64,
     /// The sync begins at this time anyway, in microseconds of the monotonic clock.
     pub due_us: u64,
@@ -52,15 +53,13 @@ impl RecentWrites {
 impl Sessions {
     /// The commit with this request id, if it is neither refused nor visible here yet.
     fn undecided(&self, id: u64) -> Option<&CommitInFlight> {
-        let commit = self.awaited_commit(id).filter(|commit| commit.request_id == id)?;
+        let commit = self.awaited_commit(id)?;
         commit.seq.is_none_or(|seq| seq > self.change_log.last_seq()).then_some(commit)
     }
 
     /// The commit that the session of this request waits for.
     fn awaited_commit(&self, id: u64) -> Option<&CommitInFlight> {
-        let session = self.sessions.get(self.session_by_request_id.get(&id)?)?;
-        let Some(WaitState::Commit(commit)) = &session.wait_state else { return None };
-        Some(commit)
+        self.sessions[&self.waiters.session_of_request(id)?].stage.commit()
     }
 
     /// Whether this request is a commit whose transaction is visible, so that only its acknowledgement is missing.
@@ -83,8 +82,8 @@ impl Sessions {
                 && commit.data_bytes < self.large_commit_threshold_bytes;
             is_small && commit.records.iter().any(|(oid, _)| is_cached(*oid))
         };
-        let newest = self.session_by_request_id.keys().rev().take(INSPECTED_REQUESTS_MAX);
-        newest.filter_map(|id| self.undecided(*id)).find(is_rival).map(|commit| commit.request_id)
+        let newest = self.waiters.newest_request_ids().take(INSPECTED_REQUESTS_MAX);
+        newest.filter_map(|id| self.undecided(id)).find(is_rival).map(|commit| commit.request_id)
     }
 
     /// Begins a sync once the commits that change something in the client's cache are decided.

@@ -10,24 +10,19 @@ use serde::{Deserialize, Serialize};
 use super::attempts::TurnAtSync;
 use super::queue::{TurnKind, TurnRequest};
 use super::scope::TurnScope;
+use super::stage::{RequestedTurn, TurnEvent};
 use crate::delays::{COMMIT_TURN_MS_MAX, COMMIT_TURN_WAIT_MS};
 use crate::durus::requests::{RequestToMaster, TurnGrant};
 use crate::durus::sessions::Sessions;
 use crate::durus::sessions::close::CloseReason;
 use crate::durus::sessions::commands::ATTACHED_READ_SET_BYTES_MAX;
 use crate::durus::sessions::node::{CommittedStateView, SessionAction};
-use crate::durus::sessions::session::{CommandAwaitingSeq, Session, WaitState};
+use crate::durus::sessions::session::Session;
+use crate::durus::sessions::wait_state::{CommandAwaitingSeq, WaitState};
 use crate::types::{ConnId, Now, Oid, Seq};
 
 /// A session waits for a commit turn as long as this many turns may last, and then commits without one.
 const TURNS_WAITED_MAX: u64 = 4;
-
-/// The turn that a session has asked for last, until it ends.
-#[derive(Clone, Copy, Serialize, Deserialize)]
-pub(in crate::durus) struct RequestedTurn {
-    pub request_id: u64,
-    pub kind: TurnKind,
-}
 
 /// The command that a session answers when it has its turn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,7 +36,7 @@ impl Session {
     fn take_commit_turn_ms(&mut self, is_only_node: bool) -> Option<u64> {
         let is_cache_exposed = self.starvation.leaves_cache_unprotected(&self.read_set);
         let may_take =
-            self.has_synced && (self.requested_turn.is_none() || is_only_node || is_cache_exposed);
+            self.has_synced && (self.turn.request().is_none() || is_only_node || is_cache_exposed);
         may_take
             .then(|| self.contention.take_commit_turn_ms(is_only_node, is_cache_exposed))
             .flatten()
@@ -102,7 +97,7 @@ impl Sessions {
         let begins_attempt = session.starvation.on_commit_begun();
         session.recent_writes.on_commit();
         session.commit_command_at = now;
-        if session.has_synced && begins_attempt && session.requested_turn.is_none() {
+        if session.has_synced && begins_attempt && session.turn.request().is_none() {
             self.request_attempt_turn(conn, CommandAwaitingTurn::Commit, now, out);
         } else if let Some(hold_ms) = session.take_commit_turn_ms(view.is_only_node()) {
             self.request_commit_turn(conn, hold_ms, view.is_only_node(), now, out);
@@ -179,12 +174,32 @@ impl Sessions {
         out: &mut Vec<SessionAction>,
     ) {
         let id = self.next_request_id();
-        self.session_by_request_id.insert(id, conn);
         let wait_ms = wait_ms.min(self.limits.turn_ms_max());
         self.set_wait_state(conn, WaitState::Turn { then, wait_ms }, now);
-        let session = self.sessions.get_mut(&conn).expect("an open session");
-        session.requested_turn = Some(RequestedTurn { request_id: id, kind: request.kind });
+        self.send_turn_request(conn, id, request, out);
+    }
+
+    fn send_turn_request(
+        &mut self,
+        conn: ConnId,
+        id: u64,
+        request: TurnRequest,
+        out: &mut Vec<SessionAction>,
+    ) {
+        let turn = RequestedTurn { request_id: id, kind: request.kind };
+        self.change_turn_stage(conn, TurnEvent::Requested(turn));
         out.push(SessionAction::Ask { id, ask: RequestToMaster::Turn(request.into()) });
+    }
+
+    fn change_turn_stage(&mut self, conn: ConnId, event: TurnEvent) {
+        let session = self.sessions.get_mut(&conn).expect("the session exists");
+        self.turn_owners.change_stage(conn, &mut session.turn, event);
+    }
+
+    /// The sessions that have a turn or ask for one.
+    fn sessions_with_turns(&self) -> Vec<(ConnId, RequestedTurn)> {
+        let turn_of = |(conn, session): (&ConnId, &Session)| Some((*conn, session.turn.request()?));
+        self.sessions.iter().filter_map(turn_of).collect()
     }
 
     /// Asks a new master for the commit turns of clients that have not sent their data yet. On the only node, that is
@@ -194,17 +209,14 @@ impl Sessions {
         now: Now,
         out: &mut Vec<SessionAction>,
     ) {
-        for (conn, session) in &self.sessions {
+        for (conn, turn) in self.sessions_with_turns() {
+            let session = &self.sessions[&conn];
             let left_ms =
                 COMMIT_TURN_MS_MAX.saturating_sub(now.since_ms(session.commit_data_awaited_since));
-            let Some(RequestedTurn { request_id: id, kind }) = session.requested_turn else {
-                continue;
-            };
             let is_sending = session.commit_base_seq.is_some() && !session.awaits_room();
-            if kind == TurnKind::Commit && is_sending && left_ms > 0 {
-                self.session_by_request_id.insert(id, *conn);
-                let request = self.commit_turn_request(*conn, left_ms);
-                out.push(SessionAction::Ask { id, ask: RequestToMaster::Turn(request.into()) });
+            if turn.kind == TurnKind::Commit && is_sending && left_ms > 0 {
+                let request = self.commit_turn_request(conn, left_ms);
+                self.send_turn_request(conn, turn.request_id, request, out);
             }
         }
     }
@@ -218,13 +230,12 @@ impl Sessions {
         view: &dyn CommittedStateView,
         out: &mut Vec<SessionAction>,
     ) {
-        let Some(&conn) = self.session_by_request_id.get(&id) else { return };
+        let Some(conn) = self.turn_owners.session_of_request(id) else { return };
+        self.change_turn_stage(conn, TurnEvent::Answered);
         let session = self.sessions.get_mut(&conn).expect("each request has a session");
-        let requested = session.requested_turn.filter(|turn| turn.request_id == id);
-        let Some(turn) = requested else { return };
-        self.session_by_request_id.remove(&id);
-        let Some(WaitState::Turn { then, .. }) = session.wait_state else { return };
-        session.wait_state = None;
+        let turn = session.turn.request().expect("the session has asked");
+        let Some(&WaitState::Turn { then, .. }) = session.stage.wait() else { return };
+        self.waiters.end_wait(conn, &mut session.stage);
         if grant.is_declined {
             session.starvation.on_turn_missed(now);
             // A repeated request may still be on its way to the master.
@@ -248,16 +259,14 @@ impl Sessions {
             self.answer_commit_command(conn, tail, now, out);
             return self.run_buffered_commands(conn, now, view, out);
         } else {
-            session.fallback_seq = Some(visible_seq);
-            self.defer_commit_until_visible(conn, grant.seq, now);
+            let (fallback_seq, then) = (Some(visible_seq), CommandAwaitingSeq::Commit);
+            self.set_wait_state(
+                conn,
+                WaitState::Visible { seq: grant.seq, fallback_seq, then },
+                now,
+            );
         }
         self.update_timeout_and_memory(conn);
-    }
-
-    /// Answers `C` at a [`Sessions::wake_waiters`] after `seq` has become visible.
-    fn defer_commit_until_visible(&mut self, conn: ConnId, seq: Seq, now: Now) {
-        self.set_wait_state(conn, WaitState::Visible(seq, CommandAwaitingSeq::Commit), now);
-        self.awaiting_visible_seq.insert((seq, conn));
     }
 
     /// Records that `conn` has an attempt turn now. The turns of its rivals must have expired, so they are overtaken.
@@ -269,11 +278,12 @@ impl Sessions {
         let Some(turn) = self.sessions[&conn].starvation.turn() else { return };
         let is_overtaken =
             |other: &ConnId| self.sessions[other].starvation.can_be_overtaken_by(turn);
-        for rival in Vec::from_iter(self.attempt_turn_holders.extract_if(.., is_overtaken)) {
+        for rival in Vec::from_iter(self.turn_owners.attempt_holders().filter(is_overtaken)) {
+            self.change_turn_stage(rival, TurnEvent::Overtaken);
             let is_oldest = self.has_starved_longest(rival, now);
             self.sessions.get_mut(&rival).expect("just seen").starvation.on_overtaken(is_oldest);
         }
-        self.attempt_turn_holders.insert(conn);
+        self.change_turn_stage(conn, TurnEvent::AttemptBegun);
     }
 
     /// Whether a session with an attempt turn has starved longer than all its rivals at this node.
@@ -289,7 +299,7 @@ impl Sessions {
     /// Another session of the thread that uses `conn`, if it has an attempt turn.
     fn same_thread_turn_holder(&self, conn: ConnId) -> Option<ConnId> {
         let thread = self.sessions[&conn].thread?;
-        let mut holders = self.attempt_turn_holders.iter().copied();
+        let mut holders = self.turn_owners.attempt_holders();
         holders.find(|other| *other != conn && self.sessions[other].thread == Some(thread))
     }
 
@@ -319,17 +329,19 @@ impl Sessions {
         self.release_turn(conn, out);
         match then {
             CommandAwaitingTurn::Sync => self.begin_sync(conn, CommandAwaitingSeq::Sync, now, out),
-            CommandAwaitingTurn::Commit => self.defer_commit_until_visible(conn, Seq(0), now),
+            CommandAwaitingTurn::Commit => {
+                let wait = WaitState::until_visible(Seq(0), CommandAwaitingSeq::Commit);
+                self.set_wait_state(conn, wait, now);
+            }
         }
         self.update_timeout_and_memory(conn);
     }
 
     /// Ends all turns and all waits for one, since the clients' further input will be held back.
     pub fn give_up_all_turns(&mut self, now: Now, out: &mut Vec<SessionAction>) {
-        let asking = self.sessions.iter().filter(|(_, session)| session.requested_turn.is_some());
-        for conn in Vec::from_iter(asking.map(|(conn, _)| *conn)) {
+        for (conn, _) in self.sessions_with_turns() {
             let session = self.sessions.get_mut(&conn).expect("just seen");
-            if let Some(WaitState::Turn { then, .. }) = session.wait_state {
+            if let Some(&WaitState::Turn { then, .. }) = session.stage.wait() {
                 self.continue_without_turn(conn, then, now, out);
             } else {
                 session.starvation.on_turn_missed(now);
@@ -343,10 +355,8 @@ impl Sessions {
         &mut self,
         conn: ConnId,
     ) -> Option<RequestedTurn> {
-        let turn =
-            self.sessions.get_mut(&conn).expect("the session exists").requested_turn.take()?;
-        self.session_by_request_id.remove(&turn.request_id);
-        self.attempt_turn_holders.remove(&conn);
+        let turn = self.sessions[&conn].turn.request()?;
+        self.change_turn_stage(conn, TurnEvent::Ended);
         Some(turn)
     }
 

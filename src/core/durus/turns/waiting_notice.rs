@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::durus::sessions::Sessions;
 use crate::durus::sessions::node::SessionAction;
-use crate::durus::sessions::session::{Session, WaitState};
+use crate::durus::sessions::session::Session;
+use crate::durus::sessions::wait_state::WaitState;
 use crate::types::{ConnId, Now, Oid};
 
 /// The upper 32 bits of a marker. The lower 32 bits are the thread's number.
@@ -62,10 +63,10 @@ impl Sessions {
 
     /// Handles the answer that the request with this id still waits for a turn.
     pub fn on_still_waiting(&mut self, id: u64, out: &mut Vec<SessionAction>) {
-        let Some(&conn) = self.session_by_request_id.get(&id) else { return };
+        let Some(conn) = self.session_of_request(id) else { return };
         let session = self.sessions.get_mut(&conn).expect("each request has a session");
         let waits =
-            matches!(session.wait_state, Some(WaitState::Turn { .. } | WaitState::Commit(_)));
+            matches!(session.stage.wait(), Some(WaitState::Turn { .. } | WaitState::Commit(_)));
         if waits && session.thread.is_some() && !session.is_closed {
             session.send(conn, Bytes::from_static(&[STILL_WAITING_BYTE]), out);
         }

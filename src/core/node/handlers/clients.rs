@@ -113,6 +113,10 @@ impl DurusClientHandler {
         self.sessions.on_visible_seq_jumped(end);
     }
 
+    pub fn check_invariants(&self) {
+        self.sessions.check_invariants();
+    }
+
     /// Whether this node serves clients, which requires that the file shows nothing that they may not see.
     pub fn is_serving(&self) -> bool {
         self.is_serving

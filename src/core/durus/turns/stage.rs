@@ -1,0 +1,92 @@
+//! Owns the turns of the sessions, as `sessions::stage` owns their waits. Only `TurnOwners::change_stage` changes one.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::queue::TurnKind;
+use crate::durus::sessions::stage::set_member;
+use crate::types::ConnId;
+
+/// What one session has asked for, until its turn ends.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub(in crate::durus) struct TurnStage {
+    /// The last request. An attempt turn continues after a request for a commit turn.
+    request: Option<RequestedTurn>,
+    is_answered: bool,
+    /// The session has got an attempt turn, and is not overtaken.
+    holds_attempt: bool,
+}
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(in crate::durus) struct RequestedTurn {
+    pub request_id: u64,
+    pub kind: TurnKind,
+}
+
+pub(super) enum TurnEvent {
+    Requested(RequestedTurn),
+    Answered,
+    AttemptBegun,
+    Overtaken,
+    Ended,
+}
+
+impl TurnStage {
+    pub fn request(&self) -> Option<RequestedTurn> {
+        self.request
+    }
+
+    pub fn awaits_answer(&self) -> bool {
+        self.request.is_some() && !self.is_answered
+    }
+}
+
+/// The sessions that have a turn or ask for one.
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+pub(in crate::durus) struct TurnOwners {
+    by_unanswered_request_id: BTreeMap<u64, ConnId>,
+    attempt_holders: BTreeSet<ConnId>,
+}
+
+impl TurnOwners {
+    pub(super) fn change_stage(&mut self, conn: ConnId, stage: &mut TurnStage, event: TurnEvent) {
+        if let Some(turn) = stage.request {
+            self.by_unanswered_request_id.remove(&turn.request_id);
+        }
+        *stage = match event {
+            TurnEvent::Requested(turn) => {
+                TurnStage { request: Some(turn), is_answered: false, ..*stage }
+            }
+            TurnEvent::Answered => TurnStage { is_answered: true, ..*stage },
+            TurnEvent::AttemptBegun => TurnStage { holds_attempt: true, ..*stage },
+            TurnEvent::Overtaken => TurnStage { holds_attempt: false, ..*stage },
+            TurnEvent::Ended => TurnStage::default(),
+        };
+        self.list(conn, stage);
+    }
+
+    fn list(&mut self, conn: ConnId, stage: &TurnStage) {
+        if let Some(turn) = stage.request.filter(|_| stage.awaits_answer()) {
+            self.by_unanswered_request_id.insert(turn.request_id, conn);
+        }
+        set_member(&mut self.attempt_holders, conn, stage.holds_attempt);
+    }
+
+    pub fn session_of_request(&self, id: u64) -> Option<ConnId> {
+        self.by_unanswered_request_id.get(&id).copied()
+    }
+
+    pub(super) fn attempt_holders(&self) -> impl Iterator<Item = ConnId> {
+        self.attempt_holders.iter().copied()
+    }
+
+    pub fn check_invariants<'a>(&self, stages: impl Iterator<Item = (ConnId, &'a TurnStage)>) {
+        let mut expected = TurnOwners::default();
+        for (conn, stage) in stages {
+            invariant!(!stage.holds_attempt || stage.request.is_some(), "a turn was asked for");
+            expected.list(conn, stage);
+        }
+        invariant!(*self == expected, "the owners of turns are the sessions that have asked");
+    }
+}
