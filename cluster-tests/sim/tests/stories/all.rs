@@ -140,6 +140,7 @@ pub fn story_for(mutant: Mutant) -> Option<Story> {
         M::SwitchDoesNotWait => pack_restarts::a_switch_waits_for_the_nodes_that_are_ready,
         M::AwaitedRebaseThrottled => pack_restarts::a_rebase_that_commits_wait_for_is_not_throttled,
         M::GarbageReplayed => pack_restarts::a_node_that_has_missed_much_garbage_fetches_the_base,
+        M::RestartsMultiply => pack_waits::a_pack_that_starts_again_takes_no_longer,
         M::LowRateMultiplies => pack_waits::a_low_rate_does_not_multiply_the_work,
         M::MarkRepeatsInVain => pack_waits::a_mark_waits_for_a_slow_commit,
         M::PacksStarveMembers => pack_waits::packs_that_follow_each_other_do_not_starve_a_join,

@@ -36,6 +36,32 @@ scenario!(
 );
 
 scenario!(
+    /// The file has several times its length when the election comes. The new master has been restarted before.
+    #[seeds(1, may_miss = 0, thorough)]
+    fn a_pack_that_starts_again_takes_no_longer(setup: &mut Setup) {
+        let cluster = setup.with_disks_of_mib(4096).start_voters(3);
+        cluster.commit_through(0, 2);
+        cluster.import_mib(1);
+        cluster.set("pack.builders", "2");
+        cluster.set("pack.rate", "200KiB");
+        let successor = *cluster.nodes_except(&[cluster.master(), 0]).last().unwrap();
+        let pack = cluster.start_pack();
+        cluster.wait_until("the master marks", is_marking);
+        for _ in 0..6 {
+            cluster.begin_large_commit(0, 0, 2 << 20);
+            cluster.wait_for_client(0);
+        }
+        cluster.power_off_for(successor, millis(100));
+        cluster.pass(seconds(2));
+        cluster.wait_for_equal_files();
+        cluster.promote(successor);
+        let has_ended = cluster.happens_within(seconds(90), |cluster| cluster.generation() > 1);
+        cluster.require(has_ended, "violated WorkEnds: each start makes a slow pack longer");
+        cluster.wait_for_switch(pack);
+    }
+);
+
+scenario!(
     /// The commit links garbage again, and no slave gets it for a while.
     #[seeds(4, may_miss = 0)]
     fn a_mark_waits_for_a_slow_commit(setup: &mut Setup) {

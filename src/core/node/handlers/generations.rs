@@ -29,6 +29,7 @@ mod packing;
 mod past_fetches;
 mod rebase;
 mod rebase_stats;
+mod restarted_rate;
 mod room;
 mod shared;
 mod space;
@@ -50,6 +51,7 @@ use self::old_files::OldFiles;
 use self::packing::PackRun;
 use self::rebase::Rebase;
 pub use self::rebase::outdated_file::{EMPTIED, prepare_at_start};
+use self::restarted_rate::RestartedRate;
 use self::shared::Shared;
 use self::space::DiskSpace;
 use self::tail_fetch::TailFetchInput;
@@ -80,6 +82,7 @@ pub struct GenerationHandler {
     floor: FloorFetch,
     server: FileServer,
     space: DiskSpace,
+    restarted_rate: RestartedRate,
     shared: Shared,
 }
 
@@ -150,6 +153,7 @@ impl GenerationHandler {
 
     pub fn poll_pack(&mut self, master: Option<MastershipInfo>, cx: &mut Context) {
         let may_fetch = !self.is_rebasing_or_fetching();
+        self.restarted_rate.poll(cx);
         self.pack.poll(master, may_fetch, &mut self.shared, cx);
     }
 
@@ -387,7 +391,7 @@ impl GenerationHandler {
 
     /// The setting `pack.rate`, or 0 for no limit while commits wait for a job.
     pub fn job_rate(&self, has_waiting_client: bool, cx: &Context) -> u64 {
-        awaited::job_rate(self.waiters(has_waiting_client, cx), cx)
+        self.restarted_rate.raise(awaited::job_rate(self.waiters(has_waiting_client, cx), cx))
     }
 
     fn waiters(&self, has_own_client: bool, cx: &Context) -> Waiters {
@@ -469,7 +473,10 @@ impl GenerationHandler {
 
     /// What the rebase is doing, for the status; None if there is none.
     pub fn rebase_status_text(&self, cx: &Context) -> Option<String> {
-        let progress = self.shared.stats.progress_text(cx.now);
+        let mut progress = self.shared.stats.progress_text(cx.now);
+        if !progress.is_empty() && self.job_rate(false, cx) > 0 {
+            progress += ", limited by the setting pack.rate";
+        }
         self.pack
             .restore_fetch_status_text(&progress)
             .or_else(|| self.rebase.status_text(&progress))
@@ -477,6 +484,9 @@ impl GenerationHandler {
 
     pub fn fill_heartbeat(&self, beat: &mut Beat, cx: &Context) {
         beat.pack = self.pack.progress(&self.shared, cx);
+        if let Some(progress) = &mut beat.pack {
+            progress.first_file_bytes = self.restarted_rate.first_file_bytes();
+        }
         beat.garbage_bytes = self.shared.garbage.bytes(cx);
         beat.releasable_bytes = self.shared.old_files.releasable_bytes(cx);
         let keeps_outdated_file = self.rebase.keeps_outdated_file();

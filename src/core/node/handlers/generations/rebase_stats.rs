@@ -176,9 +176,8 @@ impl RebaseStats {
         let mut text = format!(", {share:.0} %");
         let rate = run.bytes_per_s(now);
         if rate > 0 {
-            let mib = rate as f64 / f64::from(1 << 20);
             let left_s = run.estimated_remaining_ms(now).div_ceil(1000);
-            text += &format!(" at {mib:.1} MiB/s, {left_s} s left");
+            text += &format!(" at {}/s, {left_s} s left", crate::types::bytes_text(rate));
         }
         text
     }
@@ -251,6 +250,6 @@ mod tests {
         }
         let told = stats.report(at_ms(16_000)).now.unwrap();
         assert_eq!((told.bytes_per_s, told.left_ms), (100, 94_000));
-        assert_eq!(stats.progress_text(at_ms(16_000)), ", 53 % at 0.0 MiB/s, 94 s left");
+        assert_eq!(stats.progress_text(at_ms(16_000)), ", 53 % at 100 B/s, 94 s left");
     }
 }
