@@ -18,7 +18,10 @@ use crate::types::{Generation, NodeId};
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
     Pack,
-    Restore,
+    /// The state has at most this many bytes, if that is known.
+    Restore {
+        bytes_max: Option<u64>,
+    },
 }
 
 /// Why disk space calls for a pack.
@@ -111,7 +114,12 @@ impl<'a> PackFacts<'a> {
         // A voter that a full disk has left behind counts as away.
         for (id, beat) in self.voters() {
             if beat.in_step || !commit_space::is_disk_full(beat) {
-                disk_space::check(beat).map_err(|why| self.no_room(id, why))?;
+                let mut needed_bytes = disk_space::needed_for_pack_on_node(beat);
+                if let Purpose::Restore { bytes_max: Some(bytes) } = purpose {
+                    needed_bytes = needed_bytes.min(disk_space::needed_for_base(bytes));
+                }
+                disk_space::check_free_bytes(disk_space::room_bytes(beat), needed_bytes)
+                    .map_err(|why| self.no_room(id, why))?;
             }
         }
         Ok(Start::Now)

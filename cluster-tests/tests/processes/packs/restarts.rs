@@ -124,7 +124,8 @@ fn a_backup_is_restored_on_a_small_disk_and_refused_with_the_sizes_on_a_full_one
     let backup = cluster.dir().join("night.durus");
     cluster.ctl(&["backup", backup.to_str().unwrap()]).done();
     let other = Builder::default().nodes(1).small_disks_mib(64).start();
-    store_mib(&other, 5..6);
+    // A pack of these would not fit.
+    store_mib(&other, 5..29);
     let restore = ["restore", "--from", backup.to_str().unwrap(), "--yes"];
     other.ctl(&restore).done();
     wait_generation(&other, 2);

@@ -96,11 +96,14 @@ pub(in crate::ctl) fn run(
     }
     let interrupt =
         InterruptGuard::install_signal_handlers(!args.yes && io::stdin().is_terminal())?;
-    // A dry run comes first, so that a refusal does not wait for the files to be read.
-    let dry_run = Restore { source: Some(Default::default()), dry_run: true, release: false };
-    client.look(Verb::Restore(dry_run))?;
-    args.at.refuse_if_clocks_disagree(client)?;
     let from = args.from.as_ref().or(args.standard_input.as_ref());
+    let dry_run = |file_bytes| {
+        let source = Some(Default::default());
+        client.look(Verb::Restore(Restore { source, dry_run: true, release: false, file_bytes }))
+    };
+    // A dry run comes first, so that a refusal does not wait for the files to be read.
+    dry_run(from.map(|_| 0))?;
+    args.at.refuse_if_clocks_disagree(client)?;
     let in_cluster = |state| PreparedRestore::from_cluster_history(client, state);
     let mut planned = match (from, args.at.requested_moment()) {
         (Some(from), _) => plan_from_file_or_archive(client, from, args, &interrupt)?,
@@ -122,6 +125,9 @@ pub(in crate::ctl) fn run(
         json["message"] = text.clone().into();
         return Ok(CtlOutput { text, json, exit_code: 0 });
     }
+    if from.is_some() {
+        dry_run(planned.file_bytes)?;
+    }
     let plan = format!("{heading}\n{}", planned.preview_text());
     if args.dry_run {
         return Ok(CtlOutput { text: plan, json, exit_code: 0 });
@@ -132,7 +138,8 @@ pub(in crate::ctl) fn run(
     }
     let last_decision = client.status()?.decisions;
     interrupt.lock_pending_cleanup().command_prints_outcome = true;
-    let restore = Restore { source: Some(planned.to_restore_source()), ..Restore::default() };
+    let source = Some(planned.to_restore_source());
+    let restore = Restore { source, file_bytes: planned.file_bytes, ..Restore::default() };
     client.change(Verb::Restore(restore))?;
     let (text, generation) = wait_for_restore_end(client, last_decision, &interrupt)
         .map_err(|failure| planned.add_damage_advice(failure))?;

@@ -42,6 +42,8 @@ pub(super) struct PreparedRestore {
     /// The options that name this very state, also later.
     pub state_options: Vec<String>,
     upload_id: Option<u64>,
+    /// The length of the file that has the state, unless the cluster's history was asked.
+    pub file_bytes: Option<u64>,
     /// Whose database the source is, if it is known to be another one.
     foreign_cluster: Option<String>,
     is_present_file_damaged: bool,
@@ -164,6 +166,7 @@ impl PreparedRestore {
             target_description: what,
             state_options: Vec::from_iter(last.map(|last| format!("--at-seq {}", last.seq))),
             upload_id: None,
+            file_bytes: None,
             foreign_cluster: None,
             is_present_file_damaged: false,
             warnings: Vec::new(),
@@ -202,8 +205,9 @@ impl PreparedRestore {
         // Within one generation, a seq has only one chain. So a different chain there means a different history.
         let generation = reached.sealed.map(|(seal, _)| seal.generation.0);
         let has_other_chain = own_state.is_some_and(|state| Some(state.generation) == generation);
+        let file_bytes = Some(reached.end);
         if is_in_cluster && let Some(plan) = own {
-            return Ok(PreparedRestore::new(plan, last, what));
+            return Ok(PreparedRestore { file_bytes, ..PreparedRestore::new(plan, last, what) });
         }
         let (_, node) = reachable_voters(client, true)?.swap_remove(0);
         let id = fastrand::u64(1..);
@@ -227,7 +231,7 @@ impl PreparedRestore {
                 restore.discarded = DiscardedCommits::since_file(&commits, owner.is_some());
             }
         }
-        Ok(PreparedRestore { upload_id: Some(id), foreign_cluster: owner, ..restore })
+        Ok(PreparedRestore { upload_id: Some(id), file_bytes, foreign_cluster: owner, ..restore })
     }
 
     pub fn add_warnings(&mut self, status: &Status) {
