@@ -33,6 +33,7 @@ use packmaster_proto::admin;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminReply, AdminRequest, Outcome, RefusalCode};
 use packmaster_proto::control::Hello;
+use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::security::{Credentials, Stream};
 use packmaster_server::system::lock;
 use packmaster_server::telemetry::parse_status;
@@ -124,6 +125,15 @@ impl Client {
         let mut client = self.clone();
         client.node_addresses.extend(peers.filter(|peer| !self.node_addresses.contains(peer)));
         client
+    }
+
+    /// A client that also reaches the next process of the local node. The socket that was found belongs to one process,
+    /// but that in the data directory does not.
+    pub(super) fn outlasting_restart(&self, status: &Status) -> Client {
+        let own = status.own_node().filter(|_| self.asks_only_this_host());
+        let directory = own.and_then(|node| node.data_dir.as_ref());
+        let home = directory.and_then(|path| EnrolmentDirectory::new(path.as_ref()).ok());
+        self.with_more_nodes(home.as_ref().and_then(process::socket_inside).into_iter())
     }
 
     pub(crate) fn asks_only_this_host(&self) -> bool {

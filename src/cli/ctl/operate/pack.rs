@@ -30,6 +30,7 @@ const LINE_EVERY: Duration = Duration::from_secs(5);
 Without --wait the command returns at once, and `packmaster status` shows the progress. With --wait, --timeout \
 limits
 the time without any answer, not the duration of the pack. --wait also follows a pack that is already running.
+Ctrl-C ends only the waiting: the pack continues until you use --cancel.
 Examples: packmaster ctl pack --wait
           packmaster ctl pack --cancel")]
 pub struct Args {
@@ -54,7 +55,7 @@ pub(in crate::ctl) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Fai
         return send_pack_request(client, PackVerb::Start);
     }
     let before = report.status;
-    let client = &client.with_slow_disk_timeout(&before);
+    let client = &client.with_slow_disk_timeout(&before).outlasting_restart(&before);
     match &before.pack {
         Some(pack) => {
             errln!("a pack is already running (asked for by {}): following it", pack.asked_by)
@@ -199,7 +200,7 @@ impl PackProgressWatcher {
         }
         if let Some(who) = &now.pack_again {
             let text = format!(
-                "cancelled by an election; it starts again automatically (asked for by {who})"
+                "interrupted by an election; it starts again automatically (asked for by {who})"
             );
             self.print_message(format!("{text}\n{waits}").trim_end());
             return Ok(None);

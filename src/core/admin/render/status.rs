@@ -88,7 +88,7 @@ fn text_below_node_table(
         out += &format!("{}\n", pack_progress_table(pack).set_width(width as u16).trim_fmt());
     } else if let Some(who) = &status.pack_again {
         out.push_str(&format!(
-            "pack    cancelled by an election; starts again automatically (asked for by: {who})\n"
+            "pack    interrupted by an election; starts again automatically (asked for by: {who})\n"
         ));
     }
     if let Some(why) = &report.pack_waits {
