@@ -101,6 +101,7 @@ messages!(
     control::TailLost,
     control::LostEnd,
     proxy::LinkMessage,
+    replication::Arrival,
     proxy::Load,
     control::ArchiveDirectory,
     control::RefusedBackup,

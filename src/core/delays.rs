@@ -171,8 +171,15 @@ pub const OID_BLOCK_AFTER_MS: u64 = 10;
 /// The shortest turn: a fast, nearby client has sent its data by then. The turn of a starving client grows
 /// (`durus::turns`).
 pub const RESERVATION_MS: u64 = 30;
-/// The longest commit turn. In a cluster of one node, other commits wait this long for a client's data.
+/// The longest commit turn, unless it is extended for its data. Only the time after this counts against the share.
 pub(crate) const COMMIT_TURN_MS_MAX: u64 = 500;
+/// The master is told this often how much of a commit has arrived, if its turn depends on that.
+pub(crate) const TRANSFER_REPORT_EVERY_MS: u64 = 100;
+/// Such a report extends the turn by this much. A slave's data is reported three times in that time.
+pub(crate) const TRANSFER_SILENCE_MS: u64 = 1000;
+/// The master forgets the turns of a node or proxy that is not connected for this long. Longer than the time in which
+/// an idle node reports a new proxy.
+pub(crate) const SENDER_LOST_MS: u64 = IDLE_REPORT_EVERY_MS + 150;
 /// A session waits at least this long for a commit turn. A delayed sync waits at most this long.
 pub const COMMIT_TURN_WAIT_MS: u64 = 100;
 /// A client whose attempts have failed for this long starves, even if they were few.

@@ -67,6 +67,6 @@ pub(crate) use sessions::saved_waits::SavedWaitingCommands;
 pub(crate) use sessions::session::OIDS_PER_WORK_SHARE;
 pub use turns::LARGE_COMMIT_BYTES;
 pub(crate) use turns::{
-    ClientThread, QueuedTurn, TurnKind, TurnQueue, TurnRequest, TurnScope, TurnStatus, TurnWait,
-    TurnWaitMeter, allowed_turn_ms,
+    ClientThread, QueuedTurn, TransferStep, TurnKind, TurnLimits, TurnQueue, TurnRequest,
+    TurnScope, TurnStatus, TurnWait, TurnWaitMeter, allowed_turn_ms,
 };

@@ -483,8 +483,15 @@ mutants! {
     MasterWithoutRoomBuilds: "a master without room for its base hands over at the switch", "design";
     TurnCoversCache: "a turn at first protects only the objects of the client's conflicts", "packmaster 0.6.0";
     TurnNeverWidens: "a turn widens after a missed object has failed the attempt", "design";
-    WideTurnsUnlimited: "wide turns delay others for at most a fifth of the time", "packmaster 0.6.0";
-    ShareAwaited: "an attempt begins without its wide turn if the share of the time is used up", "packmaster 0.7.0";
+    TurnsUnlimited: "turns delay others for at most a fifth of the time", "packmaster 0.8.0";
+    AdvanceToAnyone: "a client gets the share's advance in proportion to how long it has starved", "design";
+    ShareToFirstComer: "the share is kept for the declined client that has starved longest", "design";
+    RefusedGetsShortTurn: "the commit after a refusal waits for a turn for its transfer", "packmaster 0.8.0";
+    TransferNotExtended: "a turn for a transfer is extended while its data moves", "packmaster 0.8.0";
+    SlowTransferExtended: "a turn is not extended for data that would arrive too late", "design";
+    LinkTransferUntold: "a node tells the master how the commit of its proxy arrives", "design";
+    TurnsOutliveOwner: "turns and delayed commits end with the link of their node or proxy", "packmaster 0.8.0";
+    ShareAwaited: "an attempt begins without its turn if the share of the time is used up", "packmaster 0.7.0";
     DelayedCommitKeepsRoom: "a delayed commit gives up its memory if a turn's client needs it", "packmaster 0.7.0";
     RoomWaitUntold: "a node or proxy tells the master that a turn's client waits for memory", "packmaster 0.7.0";
     ProgressTakenForWaiting: "a turn that was too short grows if its client was making progress", "packmaster 0.6.0";

@@ -200,6 +200,22 @@ pub enum SlowJob {
     UsesManyObjects,
     /// Several such jobs store large commits under memory limits (`world::uploads`).
     Uploads,
+    /// A short and a long job are repeated without a pause. This and the next three are in `world::turn_costs`.
+    SharesTheTime,
+    /// It competes with eight fast writers.
+    HasManyRivals,
+    /// It has no conflict, but a warm cache, and its data takes seconds to arrive.
+    Imports,
+    /// Its proxy or node is killed during its turn.
+    Dies,
+}
+
+impl SlowJob {
+    /// Such a job needs `limits.wait_max` as shipped, and brings its own rivals.
+    pub(crate) fn has_long_turns(self) -> bool {
+        use SlowJob::*;
+        matches!(self, UsesManyObjects | Uploads | SharesTheTime | HasManyRivals | Imports | Dies)
+    }
 }
 
 /// What makes crowded disks harder (`world::crowded`).
@@ -535,13 +551,15 @@ impl Options {
     pub fn with_slow_job(job: SlowJob) -> Options {
         Options {
             slow_job: Some(job),
-            // As shipped, since it limits the length of a turn.
-            wait_max_ms: if matches!(job, SlowJob::UsesManyObjects | SlowJob::Uploads) {
-                60_000
-            } else {
-                Options::default().wait_max_ms
-            },
-            proxies: if job == SlowJob::Reports { 2 } else { 1 },
+            physics: (job == SlowJob::Imports).then_some(ThroughputLimits {
+                line: crate::world::IMPORT_BYTES_PER_S,
+                client: crate::world::IMPORT_BYTES_PER_S,
+                large_permille: 0,
+                ..ThroughputLimits::FAST
+            }),
+            judges_progress: job == SlowJob::Imports,
+            wait_max_ms: if job.has_long_turns() { 60_000 } else { Options::default().wait_max_ms },
+            proxies: if matches!(job, SlowJob::Reports | SlowJob::Dies) { 2 } else { 1 },
             snapshot_reads_ms: (job == SlowJob::Reports).then_some(60_000),
             faults: false,
             faults_ms: 500,

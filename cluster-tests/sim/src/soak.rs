@@ -93,7 +93,19 @@ fn around_one_hardship(rng: &mut Rng) -> Vec<Options> {
     };
     let jobs = {
         use SlowJob::*;
-        [Writes, AbortsRepeatedly, Reads, GivesUp, Reports, HasWarmCache, UsesManyObjects]
+        [
+            Writes,
+            AbortsRepeatedly,
+            Reads,
+            GivesUp,
+            Reports,
+            HasWarmCache,
+            UsesManyObjects,
+            SharesTheTime,
+            HasManyRivals,
+            Imports,
+            Dies,
+        ]
     };
     vec![
         Options::with_crowded_disks(crowdings[rng.index(crowdings.len())]),

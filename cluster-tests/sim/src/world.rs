@@ -57,6 +57,7 @@ mod sound;
 mod stalls;
 mod starving;
 mod truth;
+mod turn_costs;
 mod uploads;
 mod waits;
 mod words;
@@ -72,6 +73,7 @@ use packmaster_proto::control::PeerMessage;
 
 use self::events::Event;
 use self::host::{Clocks, Host, Link, Process};
+pub(crate) use self::turn_costs::IMPORT_BYTES_PER_S;
 pub(crate) use self::uploads::UPLOAD_BYTES;
 use super::admin_requests::AdminRequests;
 use super::client::Client;

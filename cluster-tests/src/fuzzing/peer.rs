@@ -448,8 +448,16 @@ impl Node {
                 thread: Some(session as u32),
                 contested: (session & 2 != 0).then(|| vec![0; 8].into()),
                 client: session.to_string(),
+                is_for_transfer: session & 8 != 0,
+                starved_ms: (session & 2 == 0).then_some(session),
             }),
-            7 => Ask::Release(pb::Release { session, awaits_room: session % 2 == 1 }),
+            7 => Ask::Release(pb::Release {
+                session,
+                awaits_room: session % 2 == 1,
+                arrival: (session & 2 != 0)
+                    .then_some(pb::Arrival { arrived_bytes: session / 2, total_bytes: session }),
+                is_on_link: session & 4 != 0,
+            }),
             _ => Ask::Commit(pb::Commit {
                 commit_id: Bytes::copy_from_slice(&[script.byte(); 16]),
                 session,

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use packmaster_proto::replication::Arrival;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
@@ -34,6 +35,9 @@ pub enum RequestToMaster {
     Release { session: u64 },
     /// The session has a turn, and cannot read its commit while other commits hold the memory of its node or proxy.
     AwaitsRoom { session: u64 },
+    /// So much of a commit with a turn for its transfer has arrived: from the session's client, or else from the proxy
+    /// in whose name its node sends this.
+    Arriving { session: Option<u64>, arrival: Arrival },
     /// The client has found no root and may create one. Answer: `Root`.
     FirstRoot { session: u64 },
     /// The session has ended: its unused oids are free.
@@ -93,15 +97,17 @@ impl ForwardedCommit {
 }
 
 /// A session has its turn, or must continue without one.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct TurnGrant {
     /// The master's newest transaction. The client must be told of all changes up to it before it sends its data.
     pub seq: Seq,
     /// The changes that the request has asked for. None if there are none or too many, or the master is older than
     /// 0.5.0. The session then waits until `seq` is visible.
     pub tail: Option<UncommittedTail>,
-    /// Wide turns have used up their share of the time, so the attempt has no turn.
+    /// The share of the time does not suffice, so the attempt has no turn.
     pub is_declined: bool,
+    /// The master wants to be told how the data arrives. One before 0.9.0 does not.
+    pub is_for_transfer: bool,
 }
 
 /// The master's answer to a `RequestToMaster`.

@@ -142,7 +142,7 @@ impl Sessions {
         self.client_names.get(&conn).cloned().unwrap_or_default()
     }
 
-    /// Sets from which size on a commit counts as large (`turns`).
+    /// Sets from which size on a commit counts as large (`turns::delayed_syncs`).
     pub fn with_large_commit_threshold(self, large_commit_threshold_bytes: u64) -> Sessions {
         Sessions { large_commit_threshold_bytes, ..self }
     }

@@ -307,7 +307,8 @@ impl Node {
     }
 
     pub fn turn(&mut self, id: u64, seq: u64) {
-        let grant = TurnGrant { seq: Seq(seq), tail: None, is_declined: false };
+        let grant =
+            TurnGrant { seq: Seq(seq), tail: None, is_declined: false, is_for_transfer: false };
         self.sessions.on_turn_granted(id, &grant, self.now, &self.store, &mut self.out);
     }
 

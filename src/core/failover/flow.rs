@@ -177,7 +177,7 @@ impl StallDetector {
         let is_due =
             self.probe_send_timers.entry(peer).or_default().take_if_due(PROBE_EVERY_MS, now);
         let padding = PROBE_PADDING[..].into();
-        is_due.then_some(Keepalive { lane: Lane::Bulk.into(), padding, is_partial: false })
+        is_due.then_some(Keepalive { lane: Lane::Bulk.into(), padding, ..Keepalive::default() })
     }
 
     /// Records that a request of a client or a proxy is sent to the master, or sent again.

@@ -87,7 +87,7 @@ const HANDLER_POLLS: [fn(&mut Core); 30] = [
     |core| {
         if let Some(master) = core.role.as_open_master_mut() {
             let is_connected = |proxy| core.proxies.is_connected_anywhere(proxy, &core.cx);
-            master.stop_expecting_lost_senders(is_connected, &core.cx);
+            master.forget_lost_senders(is_connected, &core.cx);
         }
     },
     |core| core.role.poll_master(core.generations.is_fetching_tail(), &mut core.cx),
@@ -590,7 +590,9 @@ impl Core {
             Kind::Keepalive(part)
                 if part.is_partial && matches!(part.lane(), Lane::Live | Lane::Requests) =>
             {
-                self.with_open_master(|master, cx| master.on_part_of_request(from, cx));
+                self.with_open_master(|master, cx| {
+                    master.on_part_of_request(from, part.arrival, cx)
+                });
                 Ok(())
             }
             Kind::Pulse(_) | Kind::Keepalive(_) => Ok(()),

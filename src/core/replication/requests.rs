@@ -75,6 +75,8 @@ pub(crate) fn encode_request(request: RequestEnvelope) -> pb::ClientRequest {
             has_touched: turn.scope.protected_oids.is_some(),
             hold_ms: turn.hold_ms,
             least_ms: Some(turn.least_ms),
+            is_for_transfer: turn.is_for_transfer,
+            starved_ms: turn.starved_ms,
             is_for_commit: turn.kind == TurnKind::Commit,
             changes_after: turn.report_changes_after.map(|seq| seq.0),
             thread: turn.thread.map(|thread| thread.0),
@@ -82,12 +84,18 @@ pub(crate) fn encode_request(request: RequestEnvelope) -> pb::ClientRequest {
             client: turn.client_name.to_string(),
         }),
         RequestToMaster::Release { session } => {
-            PbAsk::Release(pb::Release { session, awaits_room: false })
+            PbAsk::Release(pb::Release { session, ..pb::Release::default() })
         }
         // An older master takes this for a release. That also ends the wait for memory.
         RequestToMaster::AwaitsRoom { session } => {
-            PbAsk::Release(pb::Release { session, awaits_room: true })
+            PbAsk::Release(pb::Release { session, awaits_room: true, ..pb::Release::default() })
         }
+        RequestToMaster::Arriving { session, arrival } => PbAsk::Release(pb::Release {
+            session: session.unwrap_or(0),
+            arrival: Some(arrival),
+            is_on_link: session.is_none(),
+            awaits_room: false,
+        }),
         RequestToMaster::FirstRoot { session } => PbAsk::FirstRoot(pb::FirstRoot { session }),
         RequestToMaster::FreeSession { session } => PbAsk::FreeSession(pb::FreeSession { session }),
         RequestToMaster::Pack => PbAsk::Pack(pb::Pack {}),
@@ -172,10 +180,13 @@ pub fn decode_request(request: pb::ClientRequest) -> Result<RequestEnvelope, Wir
             RequestToMaster::NewOids { session, count }
         }
         PbAsk::Reserve(turn) => RequestToMaster::Turn(decode_turn_request(&turn)?.into()),
-        PbAsk::Release(pb::Release { session, awaits_room: false }) => {
+        PbAsk::Release(pb::Release { session, arrival: Some(arrival), is_on_link, .. }) => {
+            RequestToMaster::Arriving { session: (!is_on_link).then_some(session), arrival }
+        }
+        PbAsk::Release(pb::Release { session, awaits_room: false, .. }) => {
             RequestToMaster::Release { session }
         }
-        PbAsk::Release(pb::Release { session, awaits_room: true }) => {
+        PbAsk::Release(pb::Release { session, awaits_room: true, .. }) => {
             RequestToMaster::AwaitsRoom { session }
         }
         PbAsk::FirstRoot(wanted) => RequestToMaster::FirstRoot { session: wanted.session },
@@ -197,6 +208,8 @@ fn decode_turn_request(turn: &pb::Reserve) -> Result<TurnRequest, WireError> {
         kind: if is_for_commit { TurnKind::Commit } else { TurnKind::Attempt },
         hold_ms: turn.hold_ms,
         least_ms: turn.least_ms.unwrap_or(turn.hold_ms / 2),
+        is_for_transfer: turn.is_for_transfer && is_for_commit,
+        starved_ms: turn.starved_ms,
         scope: TurnScope {
             protected_oids: decode_touched_oids(turn.has_touched, &turn.touched)?,
             contested_oids: turn.contested.as_deref().map(decode_oid_set).transpose()?,
@@ -245,6 +258,7 @@ pub(crate) fn encode_reply(reply: ReplyEnvelope) -> pb::ClientReply {
         _ => None,
     };
     let is_turn_declined = matches!(&answer, MasterAnswer::Turn(grant) if grant.is_declined);
+    let is_for_transfer = matches!(&answer, MasterAnswer::Turn(grant) if grant.is_for_transfer);
     let numbers = |oids: Vec<Oid>| oids.into_iter().map(|oid| oid.0).collect();
     let answer = match answer {
         MasterAnswer::Synced(seq) => PbAnswer::SyncedSeq(seq.0),
@@ -276,6 +290,7 @@ pub(crate) fn encode_reply(reply: ReplyEnvelope) -> pb::ClientReply {
         copy,
         tail,
         is_turn_declined,
+        is_for_transfer,
     }
 }
 
@@ -301,6 +316,7 @@ pub fn decode_reply(reply: pb::ClientReply) -> Result<ReplyEnvelope, WireError> 
             seq: Seq(seq),
             tail: reply.tail.map(|tail| decode_tail(Seq(seq), &tail)).transpose()?,
             is_declined: reply.is_turn_declined,
+            is_for_transfer: reply.is_for_transfer,
         }),
         PbAnswer::StillWaiting(_) => MasterAnswer::StillWaiting,
         PbAnswer::RootSeq(seq) => MasterAnswer::Root(Seq(seq)),
@@ -333,6 +349,8 @@ mod tests {
             form: CommitForm::Records,
         };
         let turn = TurnRequest {
+            is_for_transfer: false,
+            starved_ms: Some(700),
             session: 1,
             kind: TurnKind::Attempt,
             hold_ms: 240,
@@ -367,6 +385,11 @@ mod tests {
             })),
             RequestToMaster::Release { session: 1 },
             RequestToMaster::AwaitsRoom { session: 1 },
+            RequestToMaster::Arriving {
+                session: Some(0),
+                arrival: pb::Arrival { arrived_bytes: 1, total_bytes: 2 },
+            },
+            RequestToMaster::Arriving { session: None, arrival: pb::Arrival::default() },
             RequestToMaster::FirstRoot { session: 1 },
             RequestToMaster::FreeSession { session: 1 },
             RequestToMaster::Pack,
@@ -393,9 +416,15 @@ mod tests {
             MasterAnswer::SendTouched,
             MasterAnswer::SendRecords { copy: 2 },
             MasterAnswer::Oids(vec![Oid(5), Oid(6)]),
-            MasterAnswer::Turn(TurnGrant { seq: Seq(7), tail: None, is_declined: true }),
+            MasterAnswer::Turn(TurnGrant {
+                seq: Seq(7),
+                tail: None,
+                is_declined: true,
+                is_for_transfer: false,
+            }),
             MasterAnswer::Turn(TurnGrant {
                 is_declined: false,
+                is_for_transfer: true,
                 seq: Seq(7),
                 tail: Some(UncommittedTail { epoch: Epoch(2), seq: Seq(7), oids: [3].into() }),
             }),

@@ -295,6 +295,7 @@ fn is_request_still_needed(id: u64, ask: &RequestToMaster, sessions: &Sessions) 
         | RequestToMaster::StillCached(_)
         | RequestToMaster::Release { .. }
         | RequestToMaster::AwaitsRoom { .. }
+        | RequestToMaster::Arriving { .. }
         | RequestToMaster::Pack => true,
     }
 }

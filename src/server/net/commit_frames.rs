@@ -10,7 +10,7 @@ use packmaster_core::types::{BootId, CommitId, Oid};
 use packmaster_proto::control::{PeerMessage, peer_message};
 use packmaster_proto::proxy::{LinkMessage, link_message};
 use packmaster_proto::replication::client_request::Ask;
-use packmaster_proto::replication::{ClientRequest, Commit};
+use packmaster_proto::replication::{Arrival, ClientRequest, Commit};
 use prost::Message;
 use prost::encoding::{WireType, decode_key, decode_varint, encode_key, encode_varint};
 
@@ -131,6 +131,15 @@ pub(crate) fn take_frame(buffer: &mut BytesMut, max: u32) -> Result<Option<Bytes
     }
 }
 
+/// How much of the frame at the start of the buffer has arrived. None before its length has.
+pub(crate) fn arrival_of_frame(buffer: &[u8]) -> Option<Arrival> {
+    let (length, arrived) = buffer.split_first_chunk()?;
+    Some(Arrival {
+        arrived_bytes: arrived.len() as u64,
+        total_bytes: u32::from_be_bytes(*length).into(),
+    })
+}
+
 /// Drops the data of a commit that does not fit into the memory. A proxy before 0.7.0 sends that unannounced.
 #[derive(Clone, Copy)]
 pub(crate) struct OversizedCommitSkipper {
@@ -160,7 +169,11 @@ impl OversizedCommitSkipper {
             Commit { commit_id, again: true, announced_bytes: len.into(), ..Commit::default() };
         let request =
             ClientRequest { epoch, boot, id, incarnation, ask: Some(Ask::Commit(commit)) };
-        Some(LinkMessage { incarnation, kind: Some(link_message::Kind::Request(request)) })
+        Some(LinkMessage {
+            incarnation,
+            arrival: None,
+            kind: Some(link_message::Kind::Request(request)),
+        })
     }
 }
 
@@ -187,7 +200,11 @@ mod tests {
     }
 
     fn to_node(commit: Commit) -> LinkMessage {
-        LinkMessage { incarnation: 4, kind: Some(link_message::Kind::Request(request(commit))) }
+        LinkMessage {
+            incarnation: 4,
+            arrival: None,
+            kind: Some(link_message::Kind::Request(request(commit))),
+        }
     }
 
     fn records() -> Vec<ObjectRecord> {

@@ -24,9 +24,18 @@ pub fn options_for(mutant: Mutant) -> Options {
         M::CommitTurnAwaitsAttempt => Options { nodes: 1, ..slow_job(SlowJob::Writes) },
         M::AttemptTurnsExclusive => slow_job(SlowJob::Writes),
         M::TurnCoversCache => slow_job(SlowJob::HasWarmCache),
-        M::TurnNeverWidens | M::WideTurnsUnlimited | M::ProgressTakenForWaiting => {
+        M::TurnNeverWidens | M::ProgressTakenForWaiting => {
             Options { nodes: 1, ..slow_job(SlowJob::UsesManyObjects) }
         }
+        M::TurnsUnlimited | M::ShareToFirstComer => {
+            Options { nodes: 1, ..slow_job(SlowJob::SharesTheTime) }
+        }
+        M::AdvanceToAnyone => slow_job(SlowJob::HasManyRivals),
+        M::RefusedGetsShortTurn
+        | M::TransferNotExtended
+        | M::SlowTransferExtended
+        | M::LinkTransferUntold => slow_job(SlowJob::Imports),
+        M::TurnsOutliveOwner => slow_job(SlowJob::Dies),
         M::ShareAwaited | M::DelayedCommitKeepsRoom => Options::with_uploads(1),
         M::RoomWaitUntold => Options::with_uploads(2),
         M::StreakOutlivesSuccess => slow_job(SlowJob::Reads),

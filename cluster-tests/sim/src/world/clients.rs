@@ -101,7 +101,7 @@ impl World {
         if node < self.hosts.len() {
             self.put(node, Input::ClientOpened { conn: ConnId(conn), access: Default::default() });
         }
-        if self.options.slow_job == Some(SlowJob::Uploads)
+        if matches!(self.options.slow_job, Some(SlowJob::Uploads | SlowJob::Dies))
             || self.options.crowding.is_some()
             || self.queues.held_bytes_max.is_some()
         {

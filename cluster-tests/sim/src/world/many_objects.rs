@@ -5,13 +5,13 @@ use super::World;
 use super::slow_jobs::{HOT, Retry, UNRELATED};
 use crate::client::{Order, RowTask};
 
-const ROWS: usize = 100;
+pub(super) const ROWS: usize = 100;
 /// How long the job works on each row, in microseconds.
 const ROW_WORK_US: u64 = 15_000;
 /// What the guide asks for: so many tries while the share lasts, and otherwise this multiple of an attempt's time.
 const TRIES_MAX: usize = 10;
 const TRYING_US_MAX: u64 = 20 * ROWS as u64 * ROW_WORK_US;
-/// A job that rests this many times as long as it has worked leaves the share of wide turns unspent.
+/// A job that rests this many times as long as it has worked leaves the share of turns unspent.
 const REST_TO_WORK_RATIO: u64 = 5;
 const MINUTE_US: u64 = 60_000_000;
 /// Longer than an attempt, and so than any turn.
@@ -67,14 +67,7 @@ impl World {
             stalls.is_empty(),
             "violated WaitsHaveCauses: the only job has waited {stalls:?} us"
         );
-        let passed_us = self.now - began;
-        for writer in writers {
-            let waited_us: u64 = self.take_stalls(writer).iter().sum();
-            assert!(
-                waited_us <= passed_us / 5 + TURN_US_MAX,
-                "violated WideTurnsAreRare: a writer has waited for {waited_us} of {passed_us} us"
-            );
-        }
+        writers.into_iter().for_each(|writer| self.check_share(writer, began, TURN_US_MAX));
     }
 
     /// Any invalid load ends the attempt, although a stock client may continue after some.
@@ -88,13 +81,13 @@ impl World {
     }
 
     /// Returns the client that has created them.
-    fn create_rows(&mut self) -> usize {
+    pub(super) fn create_rows(&mut self) -> usize {
         let creator = self.new_job(UNRELATED);
         (0..ROWS).for_each(|_| _ = self.carry_out(creator, Order::Rows(RowTask::Add { bytes: 0 })));
         creator
     }
 
-    fn row_writer(&mut self, rows: impl Iterator<Item = usize>) -> usize {
+    pub(super) fn row_writer(&mut self, rows: impl Iterator<Item = usize>) -> usize {
         let writer = self.fast_writer(UNRELATED);
         self.clients[writer].only_counter = None;
         self.clients[writer].only_rows = rows.collect();

@@ -8,6 +8,7 @@ use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{Pack, PackVerb};
 use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::control::{Keepalive, Lane, PeerMessage, Pulse};
+use packmaster_proto::replication::Arrival;
 use packmaster_proto::replication::client_reply::Answer;
 use packmaster_proto::replication::client_request::Ask;
 use prost::Message as _;
@@ -26,6 +27,12 @@ const PART_US: u64 = 300_000;
 const RAFT_APPEND: u32 = 3;
 /// A lost connection may still deliver messages for this time, in microseconds.
 const LOST_WITH_US: u64 = 160_000;
+
+/// How much of a message has arrived after a part of the time that it takes.
+pub(super) fn arrival_after(passed_us: u64, takes_us: u64, bytes: usize) -> Arrival {
+    let total_bytes = bytes as u64;
+    Arrival { arrived_bytes: total_bytes * passed_us / takes_us, total_bytes }
+}
 
 impl World {
     pub(super) fn send(&mut self, from: usize, to: usize, message: PeerMessage) {
@@ -232,8 +239,10 @@ impl World {
         let begins_us = self.link(from, to).free[lane as usize].saturating_sub(self.now);
         let parts = if self.options.judges_progress { takes_us / PART_US } else { 0 };
         for part in 1..=parts {
+            let arrival =
+                Some(arrival_after(part * PART_US, takes_us, flight.message.encoded_len()));
             let keepalive =
-                Keepalive { lane: lane.into(), is_partial: true, ..Keepalive::default() };
+                Keepalive { lane: lane.into(), is_partial: true, arrival, ..Keepalive::default() };
             let message = PeerMessage { kind: Some(Kind::Keepalive(keepalive)) };
             let report = MessageInFlight { from, to, to_life, era, fragile: true, message };
             self.at(begins_us + part * PART_US, Event::Deliver(Box::new(report)));

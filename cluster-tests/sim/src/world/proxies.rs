@@ -589,9 +589,12 @@ impl World {
         let begins = wire.free[way as usize].saturating_sub(self.now).max(self.rng.delay(30, 5000));
         wire.free[way as usize] = self.now + begins + takes;
         for part in 0..takes / PART_US {
+            let arrival =
+                super::network::arrival_after(part * PART_US, takes, message.encoded_len());
+            let report = LinkMessage { arrival: Some(arrival), ..LinkMessage::default() };
             self.at(
                 begins + part * PART_US,
-                Event::Proxy(ProxyEvent::Arrive(link, way, Some(Box::default()))),
+                Event::Proxy(ProxyEvent::Arrive(link, way, Some(report.into()))),
             );
         }
         self.at(begins + takes, Event::Proxy(ProxyEvent::Arrive(link, way, Some(message))));

@@ -11,7 +11,7 @@ use crate::client::{Client, Order, Pace};
 
 /// The counters: of the job and its rivals, of a second job and its rival, and the first of the bystanders'.
 pub(super) const HOT: usize = 0;
-const OTHER_HOT: usize = 1;
+pub(super) const OTHER_HOT: usize = 1;
 pub(super) const UNRELATED: usize = 2;
 
 /// How long an attempt of the job works, in microseconds.
@@ -42,13 +42,16 @@ impl World {
     pub(super) fn last_slow_job(&mut self) {
         let Some(kind) = self.options.slow_job else { return };
         self.rest_equal();
-        let rival_count =
-            if matches!(kind, SlowJob::UsesManyObjects | SlowJob::Uploads) { 0 } else { 2 };
+        let rival_count = if kind.has_long_turns() { 0 } else { 2 };
         let rivals = Vec::from_iter((0..rival_count).map(|_| self.fast_writer(HOT)));
         match kind {
             SlowJob::HasWarmCache => self.check_cached_objects_stay_free(),
             SlowJob::UsesManyObjects => self.check_job_over_many_objects(),
             SlowJob::Uploads => self.check_uploads(),
+            SlowJob::SharesTheTime => self.check_jobs_share_the_time(),
+            SlowJob::HasManyRivals => self.check_job_among_fast_rivals(),
+            SlowJob::Imports => self.check_imports(),
+            SlowJob::Dies => self.check_turns_die_with_their_owners(),
             SlowJob::Writes => self.check_only_rivals_wait(),
             SlowJob::AbortsRepeatedly => {
                 for retry in
@@ -111,8 +114,8 @@ impl World {
 
     fn check_giving_up_costs_one_turn(&mut self, rivals: &[usize]) {
         let job = self.new_job(HOT);
-        // The turns of these attempts are too short, but earn a long one.
-        (0..4).for_each(|_| _ = self.attempt(job, Retry::OneSync, Order::Change(HOT)));
+        // The last of these attempts has a turn that is too short, but earns a long one.
+        (0..3).for_each(|_| _ = self.attempt(job, Retry::OneSync, Order::Change(HOT)));
         rivals.iter().for_each(|rival| _ = self.take_stalls(*rival));
         for _ in 0..4 {
             self.carry_out(job, Order::Sync);
@@ -180,6 +183,10 @@ impl World {
 
     pub(super) fn fast_writer(&mut self, counter: usize) -> usize {
         let home = self.rng.index(self.hosts.len() + 1);
+        self.fast_writer_at(home, counter)
+    }
+
+    pub(super) fn fast_writer_at(&mut self, home: usize, counter: usize) -> usize {
         let writer = self.prompt_client(home);
         self.clients[writer].only_counter = Some(counter);
         self.clients[writer].rest_us = 10_000;
@@ -189,6 +196,10 @@ impl World {
     /// A client that follows orders, and has begun a commit of this counter before.
     pub(super) fn new_job(&mut self, counter: usize) -> usize {
         let home = self.rng.index(self.hosts.len() + 1);
+        self.new_job_at(home, counter)
+    }
+
+    pub(super) fn new_job_at(&mut self, home: usize, counter: usize) -> usize {
         let job = self.prompt_client(home);
         self.clients[job].await_orders();
         while self.clients[job].commits_begun() == 0 {

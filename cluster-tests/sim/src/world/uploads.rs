@@ -1,11 +1,12 @@
 //! The end of a run without faults: some clients store large commits in a few shared counters, under memory limits.
-//! Each works for a while on an attempt, and begins the next one at once. So they take wide turns, use up the share of
+//! Each works for a while on an attempt, and begins the next one at once. So they take turns, use up the share of
 //! those, and need each other's memory. `waits` checks them.
 
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{ConfigSet, Pack, PackVerb};
 
 use super::World;
+use super::slow_jobs::UNRELATED;
 use crate::client::Order;
 use crate::physics::SCALE;
 
@@ -45,6 +46,9 @@ impl World {
         self.waits.clients = uploaders.iter().map(|uploader| uploader.client).collect();
         self.upload(&mut uploaders);
         let master = self.ledger.master().unwrap_or(0);
+        // The uploaders send too rarely to meet the handover.
+        let bystander = self.fast_writer(UNRELATED);
+        self.waits.clients.push(bystander);
         let hand_over = ConfigSet { name: "pack.master".into(), value: "hand_over".into() };
         self.ask(master, Verb::ConfigSet(hand_over));
         self.ask(master, Verb::Pack(Pack { verb: PackVerb::Start.into() }));
@@ -53,8 +57,9 @@ impl World {
     }
 
     fn upload(&mut self, uploaders: &mut [Uploader]) {
+        let clients = Vec::from_iter(uploaders.iter().map(|uploader| uploader.client));
         let stored = |world: &World| -> u64 {
-            world.waits.clients.iter().map(|client| world.clients[*client].commits_here).sum()
+            clients.iter().map(|client| world.clients[*client].commits_here).sum()
         };
         let before = stored(self);
         self.until(self.now + UPLOADING_US, |world| {

@@ -2,7 +2,7 @@
 //!
 //! The nodes and proxies say for whom they keep a client waiting. The checker follows those names, and compares them
 //! with what the clients really do. A chain must end at an open transaction, a transfer, a job or an election, and must
-//! not close. Waits for disk space are checked for all clients of `crowded`.
+//! not close. A client that has died neither waits nor is waited for. Waits for disk space are checked for all clients of `crowded`.
 //!
 //! Any of that may be wrong for as long as a transfer takes, since the news travels behind one.
 
@@ -14,6 +14,7 @@ use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminRequest, NameClient};
 
 use super::World;
+use super::turn_costs::LOSS_NOTICED_US;
 
 const LOOK_EVERY_US: u64 = 10_000;
 /// Enough for a commit of the uploaders to reach all disks, behind those of the others.
@@ -23,7 +24,7 @@ const REFUSAL_US: u64 = 1_000_000;
 
 #[derive(Default)]
 pub(super) struct WaitChecker {
-    /// The clients whose waits are followed. No fault may happen meanwhile.
+    /// The clients whose waits are followed. The only fault meanwhile may be that a slave or a proxy is killed.
     pub clients: Vec<usize>,
     looked_at_us: u64,
     /// Since when each of these findings has held at every look.
@@ -85,6 +86,13 @@ impl World {
             return wrong(format!("c{} waits since {asked_us} us, and for nobody", id(first)));
         };
         let mut chain = BTreeSet::from([id(first)]);
+        let is_gone = |client: usize| self.clients[client].connection.is_none();
+        if is_gone(first) {
+            return Some((
+                format!("c{} is said to wait, but has died", id(first)),
+                LOSS_NOTICED_US,
+            ));
+        }
         loop {
             let Some(name) = &wait.awaited_client else {
                 return match wait.cause {
@@ -100,6 +108,12 @@ impl World {
             let Some(awaited) = client_named(name) else {
                 return wrong(format!("c{} waits for a client without a name", id(first)));
             };
+            if is_gone(awaited) {
+                return Some((
+                    format!("c{} waits for a client that has died", id(first)),
+                    LOSS_NOTICED_US,
+                ));
+            }
             if !chain.insert(id(awaited)) {
                 return wrong(format!("the clients {chain:?} wait for each other"));
             }

@@ -13,6 +13,10 @@ short_and_long!(
     a_turn_leaves_a_warm_cache_alone,
     a_job_over_many_objects_gets_through_in_its_share_of_the_time,
     uploads_wait_only_for_each_others_work,
+    all_turns_keep_one_share_and_no_job_starves,
+    a_job_gets_through_among_eight_fast_rivals,
+    a_job_without_a_conflict_needs_two_attempts,
+    a_turn_dies_with_its_owner,
 );
 
 /// Every second seed has a cluster of one node.
@@ -54,4 +58,20 @@ fn uploads_wait_only_for_each_others_work(length: Length) {
         &length.run(6, 60, Options::with_uploads),
         &["wait for a turn", "wait for memory", "wait for a handover"],
     );
+}
+
+fn all_turns_keep_one_share_and_no_job_starves(length: Length) {
+    length.run(2, 12, options(SlowJob::SharesTheTime));
+}
+
+fn a_job_gets_through_among_eight_fast_rivals(length: Length) {
+    length.run(2, 12, options(SlowJob::HasManyRivals));
+}
+
+fn a_job_without_a_conflict_needs_two_attempts(length: Length) {
+    length.run(6, 32, options(SlowJob::Imports));
+}
+
+fn a_turn_dies_with_its_owner(length: Length) {
+    length.demand(&length.run(4, 16, options(SlowJob::Dies)), &["turn of a client that has died"]);
 }

@@ -395,7 +395,10 @@ fn a_proxy_cannot_take_the_id_of_a_node() {
     let cluster = Builder::default().nodes(1).start();
     let mut stream = connect_tcp(cluster.nodes[0].peer).unwrap();
     let follow = Follow { proxy: greet_as_proxy(&mut stream).boot, ..Follow::default() };
-    send(&mut stream, &LinkMessage { incarnation: 1, kind: Some(Kind::Follow(follow)) });
+    send(
+        &mut stream,
+        &LinkMessage { incarnation: 1, arrival: None, kind: Some(Kind::Follow(follow)) },
+    );
     wait_until(&cluster, "the refusal", || {
         cluster.nodes[0].log_text().contains("no proxy sends here")
     });

@@ -69,6 +69,9 @@ impl Sessions {
         if let Err(reason) = session.check_memory_limit(0, &self.limits) {
             return self.close(conn, reason, out);
         }
+        if session.turn.reports_transfer() {
+            self.report_transfer_if_due(conn, now, out);
+        }
         self.enforce_total_memory_limit(conn, out);
         self.run_buffered_commands(conn, now, view, out);
     }
@@ -525,8 +528,8 @@ impl Sessions {
                 format!("{pending} bytes of commits are waiting, and {bytes} bytes more were sent");
             return Err(CloseReason::limit_exceeded("commits_waiting_bytes_max", limit, what));
         }
-        let is_large = bytes >= self.large_commit_threshold_bytes;
-        session.starvation.on_commit_data(&session.read_set, is_large);
+        session.starvation.on_commit_data(&session.read_set);
+        session.contention.on_commit_data();
         for (oid, record) in records.iter() {
             session.record_referenced_oids(*oid, record);
             session.add_to_read_set(*oid);

@@ -511,6 +511,7 @@ impl Bank {
                     seq: Seq(self.chain.len() as u64),
                     tail: shown.uncommitted_tail(),
                     is_declined: false,
+                    is_for_transfer: false,
                 };
                 asking.sessions.on_turn_granted(id, &grant, now, &shown, &mut out);
             }

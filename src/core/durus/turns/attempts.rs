@@ -12,7 +12,7 @@
 //!
 //! One thread may use several connections that compete. Then it waits in one of them for the turn of another, and its
 //! attempts take longer the longer the turns are. The Python module names its threads, and then no such wait occurs
-//! (`waiting_notice`). For other clients, two rules bound the growth for commits that are not large:
+//! (`waiting_notice`). For other clients, two rules bound the growth:
 //!
 //! * An attempt is *overtaken* if a rival at this node gets a turn before the client has sent its data. The next turn
 //!   is then the shortest one. The only exception is a failure of the rival that has starved longest. So slow rivals at
@@ -33,19 +33,15 @@ use crate::types::{Now, Oid};
 /// A client starves after this many failures in a row. Fewer are common among equally fast clients, for which
 /// turns would only lower the throughput.
 pub(in crate::durus) const FAILURES_MAX: u32 = 8;
-/// A client whose last commit had this many bytes starves after one failure, since each attempt costs much.
-pub const LARGE_COMMIT_BYTES: u64 = 1 << 20;
 /// A turn is at most this many times as long as the one before. An attempt may be slow only because it has
-/// waited for an election, or for the turn of another session.
-const TURN_GROWTH_FACTOR_MAX: u64 = 8;
-/// Replaces `TURN_GROWTH_FACTOR_MAX` after a large commit, which should not be sent in vain several times.
-const LARGE_COMMIT_TURN_GROWTH_MAX: u64 = 64;
+/// waited for an election, or for the turn of another session. The third turn can have any length, so the turns that
+/// are too short use only 1 s of the share.
+const TURN_GROWTH_FACTOR_MAX: u64 = 32;
 
 /// The recent transaction attempts of one session. They show whether its client starves and needs a turn.
 #[derive(Default, Serialize, Deserialize)]
 pub(in crate::durus) struct StarvationTracker {
     has_ever_begun_commit: bool,
-    is_last_commit_large: bool,
     /// How long the next turn lasts, if that is longer than `RESERVATION_MS`.
     next_turn_ms: u64,
     present: TransactionAttempt,
@@ -113,6 +109,8 @@ struct FailureStreak {
     /// The time of the first failure.
     first_failure_time: Now,
     last_failure_time: Now,
+    /// The last failure in a turn that led to no longer or wider one, or else the first failure.
+    unhelped_since: Now,
     conflicts: Conflicts,
     width: Width,
     /// If an invalid load has cut the last attempt in a turn short: how many objects it had loaded.
@@ -127,17 +125,21 @@ impl StarvationTracker {
     fn is_starving(&self) -> bool {
         let FailureStreak { failures, first_failure_time, last_failure_time, .. } =
             self.failure_streak;
-        let is_costly = self.is_last_commit_large
-            || last_failure_time.since_ms(first_failure_time) >= STARVING_MS;
-        (failures >= FAILURES_MAX || failures > 0 && is_costly) && !mutant!(StarvingNotReserved)
+        (failures >= FAILURES_MAX || last_failure_time.since_ms(first_failure_time) >= STARVING_MS)
+            && !mutant!(StarvingNotReserved)
     }
 
-    /// The time of the first failure in the streak. None if the client does not starve, has begun no attempt within
-    /// `command_max_ms`, or has a large commit.
+    /// The client's rank for the share. One that no turn helps must not keep the first place.
+    pub(super) fn starved_ms(&self, now: Now) -> u64 {
+        let FailureStreak { failures, unhelped_since, .. } = self.failure_streak;
+        if failures > 0 { now.since_ms(unhelped_since) } else { 0 }
+    }
+
+    /// The time of the first failure in the streak. None if the client does not starve, or has begun no attempt within
+    /// the longest turn.
     pub(super) fn starves_since_us(&self, limits: &Limits, now: Now) -> Option<u64> {
-        let tries = now.since_ms(self.present.start_time) <= limits.command_max_ms;
-        (self.is_starving() && tries && !self.is_last_commit_large)
-            .then_some(self.failure_streak.first_failure_time.mono_us)
+        let tries = now.since_ms(self.present.start_time) <= limits.turn_ms_max();
+        (self.is_starving() && tries).then_some(self.failure_streak.first_failure_time.mono_us)
     }
 
     /// Whether this client has had conflicts over an object that `turn` protects.
@@ -162,14 +164,16 @@ impl StarvationTracker {
     }
 
     fn turn_width(&self) -> Width {
-        let covers_cache = self.is_last_commit_large || mutant!(TurnCoversCache);
-        self.failure_streak.width.max(if covers_cache { Width::Cache } else { Width::Contested })
+        self.failure_streak.width.max(if mutant!(TurnCoversCache) {
+            Width::Cache
+        } else {
+            Width::Contested
+        })
     }
 
-    /// Whether the attempt has a turn, and its commit could still be refused over an object that it has not used. No
-    /// commit turn lasts long enough for a large commit.
+    /// Whether the attempt has a turn, and its commit could still be refused over an object that it has not used.
     pub(super) fn leaves_cache_unprotected(&self, read_set: &RoaringTreemap) -> bool {
-        !self.is_last_commit_large && self.present.is_any_unprotected(read_set)
+        self.present.is_any_unprotected(read_set)
     }
 
     /// Records that the session asks for a turn, and returns its scope. `read_set`: what the client may have read.
@@ -242,9 +246,8 @@ impl StarvationTracker {
 
     /// The attempt has succeeded, or has failed for a cause against which no turn helps.
     pub fn end_streak(&mut self) {
-        // The next streak begins with a narrow turn, which must not inherit the length of a wide one: its share of the
-        // time has no limit.
-        if self.failure_streak.width != Width::Contested && !self.is_last_commit_large {
+        // The next streak begins with a narrow turn, which may miss an object again, and should then be short.
+        if self.failure_streak.width != Width::Contested {
             self.next_turn_ms = 0;
         }
         self.present.turn = None;
@@ -255,7 +258,7 @@ impl StarvationTracker {
     /// Whether the client may be waiting for another connection instead of finishing its attempt.
     pub(super) fn can_be_overtaken_by(&self, other: &TurnScope) -> bool {
         let is_rival = self.present.turn.as_ref().is_some_and(|turn| turn.competes_with(other));
-        is_rival && !self.present.has_sent_data && !self.is_last_commit_large
+        is_rival && !self.present.has_sent_data
     }
 
     /// Records that a rival has got a turn, or that the client's own thread has made the attempt fail.
@@ -317,8 +320,7 @@ impl StarvationTracker {
     }
 
     /// The client has sent its data. If the master refuses it, the cause can be any object in `read_set`.
-    pub fn on_commit_data(&mut self, read_set: &RoaringTreemap, is_large: bool) {
-        self.is_last_commit_large = is_large;
+    pub fn on_commit_data(&mut self, read_set: &RoaringTreemap) {
         self.present.has_sent_data = true;
         self.present.miss = self.present.is_any_unprotected(read_set).then_some(Miss::Possible);
     }
@@ -333,17 +335,25 @@ impl StarvationTracker {
         self.retries.on_failure(failure);
         if self.failure_streak.failures == 0 {
             self.failure_streak.first_failure_time = now;
+            self.failure_streak.unhelped_since = now;
         }
         self.failure_streak.failures = self.failure_streak.failures.saturating_add(1);
         self.failure_streak.last_failure_time = now;
         let took_ms = now.since_ms(failed.start_time);
+        let (last_ms, last_width) = (self.needed_turn_ms(), self.turn_width());
         if failed.turn.is_some() && !mutant!(TurnNeverWidens) {
             self.failure_streak.width = self.next_width(failed.miss, took_ms);
         }
         if failed.is_overtaken && !failed.was_longest_starving {
             self.next_turn_ms = 0;
-        } else if failed.turn.is_some() || self.is_last_commit_large {
+        } else if failed.turn.is_some() {
             self.grow_turn(&failed, failure, took_ms, limits);
+        }
+        if failed.turn.is_some()
+            && self.needed_turn_ms() <= last_ms
+            && self.turn_width() <= last_width
+        {
+            self.failure_streak.unhelped_since = now;
         }
     }
 
@@ -373,17 +383,14 @@ impl StarvationTracker {
             .is_some_and(|count| !is_cut_short || failed.loaded_count > count);
         let was_making_progress =
             (failed.has_loaded_late || has_got_further) && !mutant!(ProgressTakenForWaiting);
-        let waits_for_itself = streak.is_turn_doubled
-            && !self.is_last_commit_large
-            && took_ms >= self.needed_turn_ms()
-            && !was_making_progress;
-        if waits_for_itself || took_ms > self.turn_ms_max(limits) {
+        let waits_for_itself =
+            streak.is_turn_doubled && took_ms >= self.needed_turn_ms() && !was_making_progress;
+        if waits_for_itself || took_ms > limits.turn_ms_max() {
             self.next_turn_ms = 0;
             self.failure_streak = FailureStreak::default();
             return;
         }
-        // Only wide turns grow faster, since their share of the time is limited.
-        let is_extended = is_cut_short && was_making_progress && streak.width != Width::Contested;
+        let is_extended = is_cut_short && was_making_progress;
         let turn_ms = self.limited_turn_ms(took_ms * if is_extended { 4 } else { 2 }, limits);
         if turn_ms > self.next_turn_ms {
             self.next_turn_ms = turn_ms;
@@ -406,16 +413,7 @@ impl StarvationTracker {
     }
 
     fn limited_turn_ms(&self, wanted_ms: u64, limits: &Limits) -> u64 {
-        let is_large = self.is_last_commit_large;
-        let growth = if is_large { LARGE_COMMIT_TURN_GROWTH_MAX } else { TURN_GROWTH_FACTOR_MAX };
-        wanted_ms.min(growth * self.needed_turn_ms()).min(self.turn_ms_max(limits))
-    }
-
-    /// The longest turn. It is bounded by `command_max_ms`, for which a client of stock Durus can also stop all
-    /// others. A large commit needs additional time on its way to the master.
-    fn turn_ms_max(&self, limits: &Limits) -> u64 {
-        let most_ms = limits.turn_ms_max();
-        if self.is_last_commit_large { most_ms } else { most_ms.min(limits.command_max_ms) }
+        wanted_ms.min(TURN_GROWTH_FACTOR_MAX * self.needed_turn_ms()).min(limits.turn_ms_max())
     }
 }
 

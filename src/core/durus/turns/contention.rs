@@ -4,6 +4,9 @@
 //! while it is *contended*. That begins when its commit is refused, or when others change its cache shortly after a
 //! refusal in the same process. It ends after some commits in a row during which nobody has changed its cache. Each
 //! refusal multiplies that number, so that rare changes cause few refusals as well.
+//!
+//! Those turns are short, and a client that is too slow for them takes none. But the commit after a refusal always
+//! waits for a turn *for its transfer*, and so does a commit that an attempt turn does not protect.
 
 use serde::{Deserialize, Serialize};
 
@@ -33,6 +36,13 @@ impl LastCollision {
     }
 }
 
+/// The commit turn that a session asks for.
+#[derive(Clone, Copy)]
+pub(super) struct CommitTurn {
+    pub hold_ms: u64,
+    pub is_for_transfer: bool,
+}
+
 /// Whether one session's next commit takes a turn, and for how long.
 #[derive(Default, Serialize, Deserialize)]
 pub(in crate::durus) struct Contention {
@@ -45,6 +55,8 @@ pub(in crate::durus) struct Contention {
     last_commit_duration_ms: u64,
     /// In its last commit, the client needed longer than a turn to send its data. Others would wait in vain.
     is_client_too_slow_for_turn: bool,
+    /// The master has refused the last data that the client has sent.
+    was_refused: bool,
 }
 
 impl Contention {
@@ -54,6 +66,15 @@ impl Contention {
             .clamp(COMMITS_WITH_TURN_MIN, COMMITS_WITH_TURN_MAX);
         self.commits_left_with_turn = self.turns_after_refusal;
         self.commits_without_turn = 0;
+        self.was_refused = !mutant!(RefusedGetsShortTurn);
+    }
+
+    pub fn on_commit_data(&mut self) {
+        self.was_refused = false;
+    }
+
+    pub(super) fn was_refused(&self) -> bool {
+        self.was_refused
     }
 
     /// Others have changed the client's cache, or may soon because the client is new.
@@ -72,8 +93,12 @@ impl Contention {
         self.last_commit_duration_ms = after_ms;
     }
 
-    /// Counts a commit that begins. Returns the length of its turn, if it takes one.
-    pub fn take_commit_turn_ms(&mut self, is_only_node: bool, is_starving: bool) -> Option<u64> {
+    /// Counts a commit that begins. Returns its turn, if it takes one.
+    pub(super) fn take_commit_turn(
+        &mut self,
+        is_only_node: bool,
+        is_starving: bool,
+    ) -> Option<CommitTurn> {
         let is_contended = self.commits_left_with_turn > 0;
         if is_contended {
             self.commits_left_with_turn -= 1;
@@ -83,8 +108,13 @@ impl Contention {
                 self.turns_after_refusal /= 2;
             }
         }
-        ((is_contended || is_only_node || is_starving) && !self.is_client_too_slow_for_turn)
-            .then(|| self.turn_duration_ms(is_only_node))
+        if self.was_refused || is_starving {
+            return Some(CommitTurn { hold_ms: COMMIT_TURN_MS_MAX, is_for_transfer: true });
+        }
+        ((is_contended || is_only_node) && !self.is_client_too_slow_for_turn).then(|| CommitTurn {
+            hold_ms: self.turn_duration_ms(is_only_node),
+            is_for_transfer: false,
+        })
     }
 
     fn turn_duration_ms(&self, is_only_node: bool) -> u64 {

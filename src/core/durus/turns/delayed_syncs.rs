@@ -16,6 +16,8 @@ use crate::types::{ConnId, Now, Oid};
 /// A sync considers at most this many requests, and skips commits with more objects than this.
 const INSPECTED_REQUESTS_MAX: usize = 32;
 const AWAITED_COMMIT_OBJECTS_MAX: usize = 64;
+/// No sync waits for the commit of another client that has this many bytes.
+pub const LARGE_COMMIT_BYTES: u64 = 1 << 20;
 
 /// Whether a client has written and had conflicts lately.
 #[derive(Default, Serialize, Deserialize)]

@@ -4,17 +4,18 @@
 
 use std::collections::VecDeque;
 
+use packmaster_proto::replication::Arrival;
 use serde::{Deserialize, Serialize};
 
-use super::scope::TurnScope;
-use super::waiting_notice::ClientThread;
+use super::request::{QueuedTurn, TurnKind, TurnRequest};
+use super::share::TurnShare;
+use super::transfer::{Transfer, TransferStep};
 use super::waits::AwaitedTurn;
-use super::wide_share::WideTurnShare;
-use crate::delays::RESERVATION_MS;
+use crate::delays::{COMMIT_TURN_MS_MAX, RESERVATION_MS};
 use crate::durus::oids::{ExistsFn, SessionKey};
 use crate::durus::requests::ForwardedCommit;
 use crate::durus::waits::{ClientName, Wait, WaitCause};
-use crate::types::{Now, Seq};
+use crate::types::Now;
 
 /// Greatest number of sessions that wait for a turn. Further ones get none, and commit without it.
 const WAITING_REQUESTS_MAX: usize = 16_384;
@@ -22,85 +23,14 @@ const WAITING_REQUESTS_MAX: usize = 16_384;
 const RUNNING_ATTEMPTS_MAX: usize = 16;
 const COMPARED_REQUESTS_MAX: usize = 64;
 
-/// How much of a transaction a turn covers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum TurnKind {
-    /// The two steps of the commit.
-    Commit,
-    /// The whole attempt of a client that starves.
-    Attempt,
-}
-
-impl TurnKind {
-    /// What the turn is for, in the words of the guides.
-    pub fn name(self) -> &'static str {
-        match self {
-            TurnKind::Commit => "commit",
-            TurnKind::Attempt => "transaction",
-        }
-    }
-}
-
-/// The turn that a session asks for.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct TurnRequest {
-    /// The connection's number on the asking node.
-    pub session: u64,
-    pub kind: TurnKind,
-    /// How long the turn lasts at most, once it is granted.
-    pub hold_ms: u64,
-    /// A shorter attempt turn is of no use.
-    pub least_ms: u64,
-    pub scope: TurnScope,
-    /// The answer should name the objects that have changed after this transaction.
-    pub report_changes_after: Option<Seq>,
-    pub thread: Option<ClientThread>,
-    pub client_name: ClientName,
-}
-
-impl TurnRequest {
-    fn is_attempt(&self) -> bool {
-        self.kind == TurnKind::Attempt
-    }
-
-    fn is_wide_attempt(&self) -> bool {
-        self.is_attempt() && self.scope.is_wide()
-    }
-}
-
-/// A request as the master keeps it. `A` identifies the recipient of the answer.
-#[derive(Serialize, Deserialize)]
-pub struct QueuedTurn<A> {
-    pub reply_to: A,
-    /// The id of the request. The ids of one session's requests increase.
-    pub request_id: u64,
-    pub session: SessionKey,
-    pub request: TurnRequest,
-}
-
-impl<A> QueuedTurn<A> {
-    /// Whether the turn's client runs in this thread. It cannot finish while another client of its thread waits.
-    fn is_of_thread(&self, thread: Option<ClientThread>) -> bool {
-        thread.is_some() && thread == self.request.thread
-    }
-
-    /// Whether this turn would make a commit of `session` wait.
-    pub fn delays_commit(
-        &self,
-        session: SessionKey,
-        commit: &ForwardedCommit,
-        exists: ExistsFn<'_>,
-    ) -> bool {
-        self.session != session
-            && !self.is_of_thread(commit.client_thread)
-            && self.request.scope.protects_any_record(&commit.records, exists)
-    }
-}
-
 #[derive(Serialize, Deserialize)]
 struct GrantedTurn<A> {
     turn: QueuedTurn<A>,
     granted_at: Now,
+    /// In microseconds of the monotonic clock.
+    ends_us: u64,
+    /// None: the turn is not extended.
+    transfer: Option<Transfer>,
     /// `TurnQueue::mark_expired_turns` has found that its time is over.
     has_expired: bool,
     delayed_commit_count: u64,
@@ -111,12 +41,14 @@ struct GrantedTurn<A> {
 }
 
 impl<A> GrantedTurn<A> {
-    fn ends_us(&self) -> u64 {
-        self.granted_at.mono_us + self.turn.request.hold_ms * 1000
+    /// From when the waits for this turn count against the share.
+    fn counts_from_us(&self) -> u64 {
+        let free_ms = if self.turn.request.is_attempt() { 0 } else { COMMIT_TURN_MS_MAX };
+        self.granted_at.mono_us + free_ms * 1000
     }
 
     fn is_running(&self, now: Now) -> bool {
-        now.mono_us < self.ends_us()
+        now.mono_us < self.ends_us
     }
 }
 
@@ -140,7 +72,7 @@ pub struct TurnQueue<A> {
     has_any_turn_ended: bool,
     /// How many commit turns in a row have expired.
     expired_in_a_row: u32,
-    wide_share: WideTurnShare,
+    share: TurnShare,
 }
 
 impl<A> Default for TurnQueue<A> {
@@ -150,7 +82,7 @@ impl<A> Default for TurnQueue<A> {
             waiting: VecDeque::new(),
             has_any_turn_ended: false,
             expired_in_a_row: 0,
-            wide_share: WideTurnShare::default(),
+            share: TurnShare::default(),
         }
     }
 }
@@ -236,14 +168,15 @@ impl<A> TurnQueue<A> {
         std::mem::take(&mut self.has_any_turn_ended)
     }
 
-    fn count_wide_turns(&mut self, now: Now) {
-        let awaited = self.running_turns(now).filter(|granted| granted.awaited_since.is_some());
-        let wide = awaited.filter(|granted| granted.turn.request.is_wide_attempt());
-        self.wide_share.count(wide.map(GrantedTurn::ends_us).max(), now);
+    fn count_share(&mut self, now: Now) {
+        let awaited = || self.running_turns(now).filter(|granted| granted.awaited_since.is_some());
+        let from_us = awaited().map(GrantedTurn::counts_from_us).min();
+        let until_us = awaited().map(|granted| granted.ends_us).max();
+        self.share.count(from_us.unwrap_or(0)..until_us.unwrap_or(0), now);
     }
 
     fn mark_expired_turns(&mut self, now: Now) {
-        self.count_wide_turns(now);
+        self.count_share(now);
         for granted in self.granted_turns.iter_mut().filter(|granted| !granted.has_expired) {
             if !granted.is_running(now) {
                 granted.has_expired = true;
@@ -271,14 +204,66 @@ impl<A> TurnQueue<A> {
         self.granted_turns.iter().any(|granted| granted.turn.session == session)
     }
 
-    /// Removes a request for a wide turn, if those have used up their share. The caller must answer it.
+    fn lacks_share(&self, turn: &QueuedTurn<A>, now: Now) -> bool {
+        turn.request.is_attempt() && !self.share.admits(turn.starver(), turn.request.hold_ms, now)
+    }
+
+    /// Removes a request for an attempt turn that the share does not admit. The caller must answer it.
     pub fn decline_next_turn(&mut self, now: Now) -> Option<QueuedTurn<A>> {
-        self.count_wide_turns(now);
-        if !self.wide_share.is_used_up(now) || mutant!(ShareAwaited) {
+        self.count_share(now);
+        let is_declined = |turn| self.lacks_share(turn, now) && !mutant!(ShareAwaited);
+        let turn = self.waiting.remove(self.waiting.iter().position(is_declined)?)?;
+        self.share.on_answered(turn.starver(), true, now);
+        Some(turn)
+    }
+
+    /// Ends the claim to the share if `is_over` says that its client has got through, or is gone.
+    pub fn end_claim_if(&mut self, is_over: impl FnOnce(SessionKey) -> bool) {
+        if self.share.claimant().is_some_and(is_over) {
+            self.share.end_claim();
+        }
+    }
+
+    /// The sessions that have a turn, ask for one, or have a claim.
+    pub fn sessions(&self) -> impl Iterator<Item = SessionKey> {
+        let turns = self.granted_turns.iter().map(|granted| &granted.turn).chain(&self.waiting);
+        turns.map(|turn| turn.session).chain(self.share.claimant())
+    }
+
+    /// Extends the commit turn if this data is its commit, or may be ahead of that on its way.
+    pub fn on_arrival(
+        &mut self,
+        is_concerned: impl Fn(&QueuedTurn<A>) -> bool,
+        step: TransferStep,
+        arrival: Arrival,
+        now: Now,
+    ) {
+        for granted in &mut self.granted_turns {
+            if granted.is_running(now)
+                && is_concerned(&granted.turn)
+                && let Some(transfer) = &mut granted.transfer
+                && let Some(until_us) = transfer.extend_until_us(
+                    step,
+                    arrival,
+                    granted.turn.limits.bytes_per_s_min,
+                    now,
+                )
+            {
+                granted.ends_us = granted.ends_us.max(until_us);
+            }
+        }
+    }
+
+    /// None unless the share admits the extension. Within an attempt turn, it is a part of that turn.
+    fn transfer_of(&self, turn: &QueuedTurn<A>, now: Now) -> Option<Transfer> {
+        if !turn.request.is_for_transfer || mutant!(TransferNotExtended) {
             return None;
         }
-        let place = self.waiting.iter().position(|turn| turn.request.is_wide_attempt())?;
-        self.waiting.remove(place)
+        let attempt = self.running_turns(now).find(|granted| granted.turn.session == turn.session);
+        let is_admitted = self.share.admits(turn.starver(), turn.limits.length_ms_max, now);
+        let first_turn_at =
+            attempt.map(|attempt| attempt.granted_at).or(is_admitted.then_some(now))?;
+        Some(Transfer::new(turn.limits, first_turn_at, now))
     }
 
     /// Grants the next turn, if one may begin. The caller must answer its request. `delays_held_commit` says whether a
@@ -298,7 +283,7 @@ impl<A> TurnQueue<A> {
             }
             TurnKind::Commit => true,
             TurnKind::Attempt => {
-                !(next.request.is_wide_attempt() && self.wide_share.is_used_up(now))
+                !self.lacks_share(next, now)
                     && self.turn_before_attempt(place, now).is_none()
                     && !delays_held_commit(next)
             }
@@ -310,9 +295,14 @@ impl<A> TurnQueue<A> {
             // Many clients may stall at once. From the third on, each gets half the time of the one before.
             let halvings = self.expired_in_a_row.saturating_sub(1).min(u64::BITS - 1);
             turn.request.hold_ms = (turn.request.hold_ms >> halvings).max(RESERVATION_MS);
+        } else {
+            self.share.on_answered(turn.starver(), false, now);
         }
         self.granted_turns.retain(|old| !old.has_expired || old.turn.request.kind != kind);
+        let transfer = self.transfer_of(&turn, now);
         self.granted_turns.push(GrantedTurn {
+            ends_us: now.mono_us + turn.request.hold_ms * 1000,
+            transfer,
             turn,
             granted_at: now,
             has_expired: false,
@@ -364,7 +354,7 @@ impl<A> TurnQueue<A> {
     }
 
     /// The running turns for which others wait. A request waits for its oldest rival, or else for the commit turn. To
-    /// be called after all changes, since the wide ones among these turns are charged until the next call.
+    /// be called after all changes, since these turns count against the share until the next call.
     pub fn awaited_turns(&mut self, now: Now) -> Vec<AwaitedTurn> {
         let compared = self.waiting.iter().take(COMPARED_REQUESTS_MAX).map(|turn| &turn.request);
         let mut attempts = Vec::from_iter(compared.filter(|request| request.is_attempt()));
@@ -388,7 +378,7 @@ impl<A> TurnQueue<A> {
                 awaited_since,
             }));
         }
-        self.count_wide_turns(now);
+        self.count_share(now);
         awaited
     }
 
@@ -419,17 +409,8 @@ impl<A> TurnQueue<A> {
     /// When the next turn expires, in microseconds of the monotonic clock.
     pub fn next_change_due_us(&self) -> Option<u64> {
         let unexpired = self.granted_turns.iter().filter(|granted| !granted.has_expired);
-        unexpired.map(GrantedTurn::ends_us).min()
+        unexpired.map(|granted| granted.ends_us).min()
     }
-}
-
-/// How long the master lets a turn last, if the setting `turn.max` allows `max_ms`. None: the turn would not help.
-pub fn allowed_turn_ms(request: &TurnRequest, max_ms: u64) -> Option<u64> {
-    let is_too_short = request.is_attempt() && request.least_ms > max_ms;
-    if max_ms == 0 || is_too_short || mutant!(TurnsHoldNothing) {
-        return None;
-    }
-    Some(request.hold_ms.min(max_ms).max(RESERVATION_MS))
 }
 
 #[cfg(test)]

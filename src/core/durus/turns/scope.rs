@@ -8,9 +8,6 @@ use crate::durus::caches::stateless::has_none_as_state;
 use crate::durus::oids::ExistsFn;
 use crate::types::Oid;
 
-/// A turn over more objects soon stops every writer, even if all of them are contested.
-const NARROW_OBJECTS_MAX: u64 = 32;
-
 /// The objects that one turn concerns. The default is all objects.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct TurnScope {
@@ -21,14 +18,6 @@ pub struct TurnScope {
 }
 
 impl TurnScope {
-    /// Whether the turn protects more than a few contested objects.
-    pub fn is_wide(&self) -> bool {
-        let sets = self.protected_oids.as_ref().zip(self.contested_oids.as_ref());
-        sets.is_none_or(|(protected, contested)| {
-            protected.len() > contested.len().min(NARROW_OBJECTS_MAX)
-        })
-    }
-
     pub fn protects_all_of(&self, oids: &RoaringTreemap) -> bool {
         self.protected_oids.as_ref().is_none_or(|protected| oids.is_subset(protected))
     }

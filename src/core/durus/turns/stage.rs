@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::queue::TurnKind;
+use super::request::TurnKind;
 use crate::durus::sessions::stage::set_member;
-use crate::types::ConnId;
+use crate::types::{ConnId, Now};
 
 /// What one session has asked for, until its turn ends.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
@@ -16,6 +16,9 @@ pub(in crate::durus) struct TurnStage {
     is_answered: bool,
     /// The session has got an attempt turn, and is not overtaken.
     holds_attempt: bool,
+    /// The master extends the turn if it is told how the data arrives.
+    reports_transfer: bool,
+    last_report_at: Option<Now>,
 }
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -26,7 +29,8 @@ pub(in crate::durus) struct RequestedTurn {
 
 pub(super) enum TurnEvent {
     Requested(RequestedTurn),
-    Answered,
+    Answered { reports_transfer: bool },
+    TransferReported(Now),
     AttemptBegun,
     Overtaken,
     Ended,
@@ -35,6 +39,14 @@ pub(super) enum TurnEvent {
 impl TurnStage {
     pub fn request(&self) -> Option<RequestedTurn> {
         self.request
+    }
+
+    pub fn reports_transfer(&self) -> bool {
+        self.reports_transfer
+    }
+
+    pub(super) fn last_report_at(&self) -> Option<Now> {
+        self.last_report_at
     }
 
     pub fn awaits_answer(&self) -> bool {
@@ -55,10 +67,15 @@ impl TurnOwners {
             self.by_unanswered_request_id.remove(&turn.request_id);
         }
         *stage = match event {
-            TurnEvent::Requested(turn) => {
-                TurnStage { request: Some(turn), is_answered: false, ..*stage }
+            TurnEvent::Requested(turn) => TurnStage {
+                request: Some(turn),
+                holds_attempt: stage.holds_attempt,
+                ..TurnStage::default()
+            },
+            TurnEvent::Answered { reports_transfer } => {
+                TurnStage { is_answered: true, reports_transfer, ..*stage }
             }
-            TurnEvent::Answered => TurnStage { is_answered: true, ..*stage },
+            TurnEvent::TransferReported(at) => TurnStage { last_report_at: Some(at), ..*stage },
             TurnEvent::AttemptBegun => TurnStage { holds_attempt: true, ..*stage },
             TurnEvent::Overtaken => TurnStage { holds_attempt: false, ..*stage },
             TurnEvent::Ended => TurnStage::default(),

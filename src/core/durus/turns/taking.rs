@@ -4,14 +4,16 @@
 //! (`attempts`). It tells its client of all changes up to the turn. The master ends the turn when it gets the commit.
 //! The session releases the turn if the client aborts the commit, begins another transaction or leaves.
 
+use packmaster_proto::replication::Arrival;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use super::attempts::TurnAtSync;
-use super::queue::{TurnKind, TurnRequest};
+use super::contention::CommitTurn;
+use super::request::{TurnKind, TurnRequest};
 use super::scope::TurnScope;
 use super::stage::{RequestedTurn, TurnEvent};
-use crate::delays::{COMMIT_TURN_MS_MAX, COMMIT_TURN_WAIT_MS};
+use crate::delays::{COMMIT_TURN_MS_MAX, COMMIT_TURN_WAIT_MS, TRANSFER_REPORT_EVERY_MS};
 use crate::durus::requests::{RequestToMaster, TurnGrant};
 use crate::durus::sessions::Sessions;
 use crate::durus::sessions::close::CloseReason;
@@ -19,9 +21,10 @@ use crate::durus::sessions::commands::ATTACHED_READ_SET_BYTES_MAX;
 use crate::durus::sessions::node::{CommittedStateView, SessionAction};
 use crate::durus::sessions::session::Session;
 use crate::durus::sessions::wait_state::{CommandAwaitingSeq, WaitState};
+use crate::durus::wire;
 use crate::types::{ConnId, Now, Oid, Seq};
 
-/// A session waits for a commit turn as long as this many turns may last, and then commits without one.
+/// A session waits for a short commit turn as long as this many turns may last, and then commits without one.
 const TURNS_WAITED_MAX: u64 = 4;
 
 /// The command that a session answers when it has its turn.
@@ -32,14 +35,14 @@ pub(in crate::durus) enum CommandAwaitingTurn {
 }
 
 impl Session {
-    /// Counts a commit that begins. Returns the length of its commit turn, if it takes one.
-    fn take_commit_turn_ms(&mut self, is_only_node: bool) -> Option<u64> {
+    /// Counts a commit that begins. Returns its commit turn, if it takes one.
+    fn take_commit_turn(&mut self, is_only_node: bool) -> Option<CommitTurn> {
         let is_cache_exposed = self.starvation.leaves_cache_unprotected(&self.read_set);
-        let may_take =
-            self.has_synced && (self.turn.request().is_none() || is_only_node || is_cache_exposed);
-        may_take
-            .then(|| self.contention.take_commit_turn_ms(is_only_node, is_cache_exposed))
-            .flatten()
+        let is_protected = self.turn.request().is_some() && !is_cache_exposed;
+        if !self.has_synced || is_protected && !is_only_node && !self.contention.was_refused() {
+            return None;
+        }
+        self.contention.take_commit_turn(is_only_node, is_cache_exposed)
     }
 }
 
@@ -99,8 +102,8 @@ impl Sessions {
         session.commit_command_at = now;
         if session.has_synced && begins_attempt && session.turn.request().is_none() {
             self.request_attempt_turn(conn, CommandAwaitingTurn::Commit, now, out);
-        } else if let Some(hold_ms) = session.take_commit_turn_ms(view.is_only_node()) {
-            self.request_commit_turn(conn, hold_ms, view.is_only_node(), now, out);
+        } else if let Some(turn) = session.take_commit_turn(view.is_only_node()) {
+            self.request_commit_turn(conn, turn, view.is_only_node(), now, out);
         } else {
             return self.read(conn, CommandAwaitingSeq::Commit, now, view, out);
         }
@@ -110,28 +113,30 @@ impl Sessions {
     fn request_commit_turn(
         &mut self,
         conn: ConnId,
-        hold_ms: u64,
+        turn: CommitTurn,
         is_only_node: bool,
         now: Now,
         out: &mut Vec<SessionAction>,
     ) {
         // On the only node, exactness comes first. No other node can be slow to use or release a turn.
-        let wait_ms = if is_only_node {
+        let wait_ms = if is_only_node || turn.is_for_transfer {
             self.limits.turn_ms_max()
         } else {
-            (TURNS_WAITED_MAX * hold_ms).max(COMMIT_TURN_WAIT_MS)
+            (TURNS_WAITED_MAX * turn.hold_ms).max(COMMIT_TURN_WAIT_MS)
         };
-        let request = self.commit_turn_request(conn, hold_ms);
+        let request = self.commit_turn_request(conn, turn, now);
         self.request_turn(conn, request, CommandAwaitingTurn::Commit, wait_ms, now, out);
     }
 
-    fn commit_turn_request(&self, conn: ConnId, hold_ms: u64) -> TurnRequest {
+    fn commit_turn_request(&self, conn: ConnId, turn: CommitTurn, now: Now) -> TurnRequest {
         let session = &self.sessions[&conn];
         TurnRequest {
             session: conn.0,
             kind: TurnKind::Commit,
-            hold_ms,
+            hold_ms: turn.hold_ms,
             least_ms: 0,
+            is_for_transfer: turn.is_for_transfer,
+            starved_ms: Some(session.starvation.starved_ms(now)),
             scope: TurnScope {
                 protected_oids: session.read_set_if_small(ATTACHED_READ_SET_BYTES_MAX),
                 contested_oids: None,
@@ -155,6 +160,8 @@ impl Sessions {
             kind: TurnKind::Attempt,
             hold_ms: session.starvation.needed_turn_ms(),
             least_ms: session.starvation.least_turn_ms(),
+            is_for_transfer: false,
+            starved_ms: Some(session.starvation.starved_ms(now)),
             scope: session.starvation.on_turn_requested(&session.read_set, now),
             report_changes_after: (then == CommandAwaitingTurn::Commit)
                 .then_some(self.change_log.last_seq()),
@@ -215,7 +222,11 @@ impl Sessions {
                 COMMIT_TURN_MS_MAX.saturating_sub(now.since_ms(session.commit_data_awaited_since));
             let is_sending = session.commit_base_seq.is_some() && !session.awaits_room();
             if turn.kind == TurnKind::Commit && is_sending && left_ms > 0 {
-                let request = self.commit_turn_request(conn, left_ms);
+                let rest = CommitTurn {
+                    hold_ms: left_ms,
+                    is_for_transfer: session.turn.reports_transfer(),
+                };
+                let request = self.commit_turn_request(conn, rest, now);
                 self.send_turn_request(conn, turn.request_id, request, out);
             }
         }
@@ -231,13 +242,18 @@ impl Sessions {
         out: &mut Vec<SessionAction>,
     ) {
         let Some(conn) = self.turn_owners.session_of_request(id) else { return };
-        self.change_turn_stage(conn, TurnEvent::Answered);
+        self.change_turn_stage(
+            conn,
+            TurnEvent::Answered { reports_transfer: grant.is_for_transfer },
+        );
         let session = self.sessions.get_mut(&conn).expect("each request has a session");
         let turn = session.turn.request().expect("the session has asked");
         let Some(&WaitState::Turn { then, .. }) = session.stage.wait() else { return };
         self.waiters.end_wait(conn, &mut session.stage);
         if grant.is_declined {
             session.starvation.on_turn_missed(now);
+            // The session may have a claim to the share now, which must end with it.
+            session.may_hold_oids_on_master = true;
             // A repeated request may still be on its way to the master.
             self.release_turn(conn, out);
         } else if turn.kind == TurnKind::Attempt {
@@ -251,9 +267,9 @@ impl Sessions {
             session.next_sync_awaits_seq = session.next_sync_awaits_seq.max(grant.seq);
             self.begin_sync(conn, CommandAwaitingSeq::Sync, now, out);
         } else if turn.kind == TurnKind::Attempt
-            && let Some(hold_ms) = session.take_commit_turn_ms(view.is_only_node())
+            && let Some(turn) = session.take_commit_turn(view.is_only_node())
         {
-            self.request_commit_turn(conn, hold_ms, view.is_only_node(), now, out);
+            self.request_commit_turn(conn, turn, view.is_only_node(), now, out);
         } else if grant.seq <= visible_seq || grant.tail.is_some() {
             let tail = if grant.seq <= visible_seq { None } else { grant.tail.clone() };
             self.answer_commit_command(conn, tail, now, out);
@@ -267,6 +283,33 @@ impl Sessions {
             );
         }
         self.update_timeout_and_memory(conn);
+    }
+
+    /// Tells the master how much of the commit has arrived: at first, now and then, and at last. Data that arrives at
+    /// once needs no report.
+    pub(in crate::durus) fn report_transfer_if_due(
+        &mut self,
+        conn: ConnId,
+        now: Now,
+        out: &mut Vec<SessionAction>,
+    ) {
+        let session = &self.sessions[&conn];
+        let announced = wire::announced_commit_bytes(&session.buffer);
+        let Some(total_bytes) = announced.filter(|_| session.commit_base_seq.is_some()) else {
+            return;
+        };
+        // The first 4 bytes are the length.
+        let arrived_bytes = total_bytes.min(session.buffer.len() as u64 - 4);
+        let is_complete = arrived_bytes == total_bytes;
+        let is_due = session
+            .turn
+            .last_report_at()
+            .map_or(!is_complete, |at| is_complete || now.since_ms(at) >= TRANSFER_REPORT_EVERY_MS);
+        if is_due {
+            self.change_turn_stage(conn, TurnEvent::TransferReported(now));
+            let arrival = Arrival { arrived_bytes, total_bytes };
+            self.notify_master(RequestToMaster::Arriving { session: Some(conn.0), arrival }, out);
+        }
     }
 
     /// Records that `conn` has an attempt turn now. The turns of its rivals must have expired, so they are overtaken.

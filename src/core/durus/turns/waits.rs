@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::queue::TurnKind;
+use super::request::TurnKind;
 use crate::types::Now;
 
 /// A running turn for which commits or other turns wait.

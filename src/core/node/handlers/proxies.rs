@@ -34,7 +34,7 @@ use crate::node::state::{
     Act, Action, Context, HandlerResult, local_file, memory, peers, refuse, speed, voter,
 };
 use crate::replication::quorum::majority;
-use crate::replication::requests::{self, ReplyEnvelope};
+use crate::replication::requests::ReplyEnvelope;
 use crate::shelf::UncachedReadResult;
 use crate::types::{BootId, ConnId, Generation, LinkId, NodeId, Now, Seq};
 
@@ -125,7 +125,11 @@ impl ConnectedProxies {
         link.last_heard = cx.now;
         let state = self.state_at_last_poll.0;
         link.is_reading = message.kind.is_none();
-        let LinkMessage { incarnation, kind: Some(kind) } = message else {
+        let LinkMessage { incarnation, kind, arrival } = message;
+        let Some(kind) = kind else {
+            if let Some((follower, arrival)) = link.following_proxy.as_mut().zip(arrival) {
+                follower.report_arrival(arrival, cx);
+            }
             self.next_poll_us = self.next_poll_us.min(link.pong_due_us());
             return Ok(());
         };
@@ -175,7 +179,7 @@ impl ConnectedProxies {
         if let Some(follower) = self.find_follower_mut(reply.boot)
             && peers::check_answer_plausible(from, &reply.answer, cx)
         {
-            follower.send(Kind::Reply(requests::encode_reply(reply)), cx);
+            follower.pass_reply(reply, cx);
         }
     }
 

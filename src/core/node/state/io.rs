@@ -372,7 +372,10 @@ impl Action {
     }
 
     pub(crate) fn link_send(link: LinkId, incarnation: u64, kind: link_message::Kind) -> Action {
-        Action::LinkSend { link, message: Box::new(LinkMessage { incarnation, kind: Some(kind) }) }
+        Action::LinkSend {
+            link,
+            message: Box::new(LinkMessage { incarnation, arrival: None, kind: Some(kind) }),
+        }
     }
 }
 

@@ -25,7 +25,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::net::bind::{AcceptedStream, ClientSocket};
-use crate::net::commit_frames::{DraftFrame, OversizedCommitSkipper, take_frame};
+use crate::net::commit_frames::{DraftFrame, OversizedCommitSkipper, arrival_of_frame, take_frame};
 use crate::net::frame::{self, FrameError, FrameReader};
 use crate::runtime::pulse_clock::until_next_pulse;
 use crate::runtime::reactor::{self, InputSender, ReadStatus, SocketInputSource};
@@ -159,7 +159,10 @@ impl ProxyLinks {
     async fn send_busy_while_core_stalls(&self, link: &Link) -> io::Result<()> {
         let mut busy = BytesMut::new();
         let mut sends_busy = link.sends_busy_messages.subscribe();
-        frame::encode(&LinkMessage { incarnation: 0, kind: Some(Kind::Busy(Busy {})) }, &mut busy);
+        frame::encode(
+            &LinkMessage { incarnation: 0, arrival: None, kind: Some(Kind::Busy(Busy {})) },
+            &mut busy,
+        );
         let busy = busy.freeze();
         while sends_busy.wait_for(|sends| *sends).await.is_ok() {
             if lock(&self.last_rounds).with_work.elapsed() < PROXIES_IDLE_AFTER {
@@ -337,7 +340,11 @@ impl ReadHalf {
             out.push(Input::Link { link, message });
         }
         if out.len() == before && !bytes.is_empty() {
-            out.push(Input::Link { link, message: Box::default() });
+            let part = LinkMessage {
+                arrival: arrival_of_frame(&self.partial_frame),
+                ..LinkMessage::default()
+            };
+            out.push(Input::Link { link, message: part.into() });
         }
         Ok(read)
     }

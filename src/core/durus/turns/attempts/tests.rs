@@ -4,7 +4,7 @@ mod competing;
 
 use roaring::RoaringTreemap;
 
-use super::{FAILURES_MAX, LARGE_COMMIT_BYTES};
+use super::FAILURES_MAX;
 use crate::delays::SYNC_AT_ONCE_MS;
 use crate::durus::testing::*;
 use crate::durus::*;
@@ -66,13 +66,13 @@ fn starving() -> Node {
 
 #[test]
 fn a_client_of_any_speed_gets_through_and_delays_others_in_proportion() {
-    for takes_ms in [0, 1, 29, 30, 55, 300, 2500, 9999] {
+    for takes_ms in [0, 1, 29, 30, 55, 300, 2500, 11_000, 29_999] {
         let mut node = Node::with_two();
         for _ in 0..3 {
             let is_stored = |_| {
                 let (hold_ms, is_stored) = attempt(&mut node, takes_ms);
                 assert!(
-                    hold_ms <= (2 * takes_ms).clamp(30, 10_000),
+                    hold_ms <= (2 * takes_ms).clamp(30, 30_000),
                     "{hold_ms} ms for {takes_ms} ms"
                 );
                 is_stored
@@ -85,7 +85,7 @@ fn a_client_of_any_speed_gets_through_and_delays_others_in_proportion() {
 #[test]
 fn a_client_that_no_turn_can_help_gets_no_long_one() {
     let mut node = Node::with_two();
-    let longest_ms = (0..50).map(|_| attempt(&mut node, 10_001).0).max();
+    let longest_ms = (0..50).map(|_| attempt(&mut node, 30_001).0).max();
     assert_eq!(longest_ms, Some(30));
 }
 
@@ -138,7 +138,12 @@ fn a_declined_turn_begins_the_attempt_and_costs_the_client_nothing_that_it_has_e
             panic!()
         };
         assert_eq!((turn.hold_ms, turn.scope.protected_oids), (200, None));
-        let grant = TurnGrant { seq: node.store.applied, tail: None, is_declined: true };
+        let grant = TurnGrant {
+            seq: node.store.applied,
+            tail: None,
+            is_declined: true,
+            is_for_transfer: false,
+        };
         node.sessions.on_turn_granted(id, &grant, node.now, &node.store, &mut node.out);
         node.sync_all();
         assert!(
@@ -274,15 +279,28 @@ fn a_failure_over_a_protected_object_does_not_make_all_commits_wait() {
 
 /// A client of the storage interface may send the same commit again without a sync.
 #[test]
-fn a_large_commit_gets_a_turn_after_one_refusal() {
-    let mut node = Node::with_two();
-    let data = commit_data(&[(1, record(1, &vec![7; LARGE_COMMIT_BYTES as usize]))]);
-    for expected_ms in [None, Some(1920), Some(2000), Some(2000)] {
-        assert_eq!(served(&mut node, b"C").map(|wanted| wanted.hold_ms), expected_ms);
-        node.send(A, &data);
-        let (id, _) = node.commit_id();
-        node.later(1000);
-        node.conflict(id, &[]);
+fn the_size_of_a_commit_has_no_say_in_an_attempt_turn() {
+    for bytes in [10, 2 << 20] {
+        let mut node = Node::with_two();
+        let data = commit_data(&[(1, record(1, &vec![7; bytes]))]);
+        let attempt_turn_ms = |_| {
+            node.send(A, b"C");
+            node.sync_all();
+            let mut attempt_ms = None;
+            while let Some(SessionAction::Ask { id, ask: RequestToMaster::Turn(turn) }) =
+                node.asked().pop()
+            {
+                attempt_ms =
+                    attempt_ms.or((turn.kind == TurnKind::Attempt).then_some(turn.hold_ms));
+                node.turn(id, node.store.applied.0);
+            }
+            node.send(A, &data);
+            let (id, _) = node.commit_id();
+            node.later(1000);
+            node.conflict(id, &[]);
+            attempt_ms
+        };
+        assert_eq!([(); 5].map(attempt_turn_ms), [None, None, Some(30), Some(960), Some(2000)]);
     }
 }
 

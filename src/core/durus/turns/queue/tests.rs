@@ -3,10 +3,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::*;
-use crate::delays::COMMIT_TURN_MS_MAX;
 use crate::durus::testing::{record, stateless};
-use crate::durus::{SessionHost, TurnWaitMeter};
-use crate::types::{CommitId, NodeId, Oid};
+use crate::durus::{
+    ClientThread, SessionHost, TurnLimits, TurnScope, TurnWaitMeter, allowed_turn_ms,
+};
+use crate::types::{CommitId, NodeId, Oid, Seq};
 
 type Queue = TurnQueue<u64>;
 
@@ -21,12 +22,22 @@ fn turn(of: u64) -> QueuedTurn<u64> {
         kind: TurnKind::Commit,
         hold_ms: RESERVATION_MS,
         least_ms: 0,
+        is_for_transfer: false,
+        starved_ms: None,
         scope: TurnScope::default(),
         client_name: format!("client {of}").into(),
         report_changes_after: None,
         thread: None,
     };
-    QueuedTurn { reply_to: of, request_id: 1, session: session(of), request }
+    let limits = TurnLimits { length_ms_max: 30_000, wait_ms_max: 30_000, bytes_per_s_min: 0 };
+    QueuedTurn {
+        reply_to: of,
+        request_id: 1,
+        session: session(of),
+        request,
+        asked_at: at(0),
+        limits,
+    }
 }
 
 impl QueuedTurn<u64> {
@@ -208,7 +219,7 @@ fn declined(turns: &mut Queue, ms: u64) -> Option<u64> {
 }
 
 #[test]
-fn a_wide_turn_that_delays_nobody_costs_no_share() {
+fn a_turn_that_delays_nobody_costs_no_share() {
     let mut turns = Queue::default();
     for of in 0..10 {
         turns.enqueue_request(turn(of).lasting(TurnKind::Attempt, 30_000), at(30_000 * of));
@@ -221,20 +232,54 @@ fn a_wide_turn_that_delays_nobody_costs_no_share() {
 }
 
 #[test]
-fn wide_turns_are_declined_while_their_share_is_used_up() {
+fn attempt_turns_are_declined_while_their_share_is_used_up() {
     let mut turns = Queue::default();
-    turns.enqueue_request(turn(1).lasting(TurnKind::Attempt, 4000), at(0));
+    turns.enqueue_request(turn(1).starving_for(7).lasting(TurnKind::Attempt, 4000), at(0));
     assert_eq!(begin(&mut turns, 0), Some(1));
-    turns.enqueue_request(turn(2).starving_for(7).protecting(&[7, 8]), at(1000));
-    turns.enqueue_request(turn(3).starving_for(7), at(1000));
+    turns.enqueue_request(turn(2).starving_for(7), at(1000));
     turns.awaited_turns(at(1000));
     assert_eq!([3400, 3401, 3402].map(|ms| declined(&mut turns, ms)), [None, Some(2), None]);
-    assert_eq!([3999, 4000].map(|ms| begin(&mut turns, ms)), [None, Some(3)]);
+    turns.enqueue_request(turn(3), at(3500));
+    assert_eq!((declined(&mut turns, 3500), begin(&mut turns, 3500)), (None, Some(3)));
     for (ms, is_declined) in [(6999, true), (7000, false)] {
         turns.enqueue_request(turn(4).lasting(TurnKind::Attempt, 100), at(ms));
         assert_eq!(declined(&mut turns, ms).is_some(), is_declined);
     }
     assert_eq!(begin(&mut turns, 7000), Some(4));
+}
+
+/// A turn for a transfer begins at `from_ms`, and its data moves for 4 s while a commit waits. Returns its length.
+fn transfer(turns: &mut Queue, of: u64, from_ms: u64) -> u64 {
+    let mut asked = QueuedTurn { request_id: 2, ..turn(of).lasting(TurnKind::Commit, 500) };
+    asked.request.is_for_transfer = true;
+    turns.enqueue_request(asked, at(from_ms));
+    assert_eq!(begin(turns, from_ms), Some(of));
+    assert!(held(turns, 99, &[1], from_ms));
+    let is_over = |ms: &u64| {
+        let arrival = Arrival { arrived_bytes: *ms, total_bytes: 4000 };
+        turns.on_arrival(|_| true, TransferStep::Client, arrival, at(from_ms + ms));
+        turns.awaited_turns(at(from_ms + ms));
+        turns.running_commit_turn(at(from_ms + ms)).is_none()
+    };
+    let length_ms = (0..4000).step_by(100).find(is_over).unwrap_or(4000);
+    turns.end_turn_of_session(session(of), 3);
+    turns.awaited_turns(at(from_ms + length_ms));
+    length_ms
+}
+
+#[test]
+fn a_transfer_is_extended_while_the_share_lasts_or_within_an_attempt_turn() {
+    let mut turns = Queue::default();
+    // It takes 3.5 s of the share, which is earned after 21 s. The advance covers 12 s of that.
+    assert_eq!(transfer(&mut turns, 1, 10_000), 4000);
+    assert_eq!(transfer(&mut turns, 2, 18_900), 500);
+    assert_eq!(transfer(&mut turns, 3, 19_600), 4000);
+    let mut turns = Queue::default();
+    turns.enqueue_request(turn(1).lasting(TurnKind::Attempt, 11_000), at(0));
+    begin(&mut turns, 0);
+    assert!(held(&mut turns, 99, &[1], 0));
+    turns.awaited_turns(at(0));
+    assert_eq!(transfer(&mut turns, 1, 10_000), 4000);
 }
 
 #[test]

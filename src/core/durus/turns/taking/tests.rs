@@ -83,7 +83,8 @@ fn a_turn_tells_the_client_of_changes_that_are_not_here_yet() {
         (Some([1, 2].into()), Some(Seq(10)))
     );
     let tail = UncommittedTail { epoch: Epoch(7), seq: Seq(11), oids: [2].into() };
-    let grant = TurnGrant { seq: Seq(11), tail: Some(tail), is_declined: false };
+    let grant =
+        TurnGrant { seq: Seq(11), tail: Some(tail), is_declined: false, is_for_transfer: false };
     for _ in 0..2 {
         node.sessions.on_turn_granted(id, &grant, node.now, &node.store, &mut node.out);
     }
@@ -150,6 +151,7 @@ fn a_turn_ends_when_the_client_aborts_or_leaves() {
 #[test]
 fn a_session_that_waits_too_long_continues_without_a_turn() {
     let mut node = contended();
+    store(&mut node, A);
     node.send(A, b"C");
     let (id, _) = asked_turn(&mut node);
     node.later(4 * RESERVATION_MS - 1);
@@ -190,12 +192,46 @@ fn a_changed_cache_makes_a_session_take_turns_only_near_a_refusal() {
 #[test]
 fn no_turn_is_taken_where_it_would_not_help() {
     let mut node = Node::with_two();
-    refuse(&mut node, RESERVATION_MS, &[]);
+    refuse(&mut node, 0, &[]);
+    begin(&mut node, A);
+    node.later(RESERVATION_MS);
+    node.send(A, &commit_data(&[(4, record(4, b"mine"))]));
+    serve(&mut node);
+    node.sent(A);
     assert!(!store(&mut node, A), "the client is slow");
     assert!(store(&mut node, A), "it was prompt again");
     let mut node = Node::with_two();
     refuse(&mut node, 0, &[Oid(3)]);
     assert!(!store(&mut node, A), "a pack was the cause");
+}
+
+#[test]
+fn the_commit_after_a_refusal_waits_for_its_turn_and_reports_its_data() {
+    for is_master_new in [true, false] {
+        let mut node = Node::with_two();
+        refuse(&mut node, 5000, &[]);
+        node.send(A, b"C");
+        let (id, turn) = asked_turn(&mut node);
+        assert_eq!((turn.hold_ms, turn.is_for_transfer), (COMMIT_TURN_MS_MAX, true));
+        node.later(20_000);
+        let grant =
+            TurnGrant { seq: Seq(10), is_for_transfer: is_master_new, ..TurnGrant::default() };
+        node.sessions.on_turn_granted(id, &grant, node.now, &node.store, &mut node.out);
+        assert_eq!(node.sent(A), told(&[]));
+        let data = commit_data(&[(1, record(1, &[7; 60]))]);
+        for part in data.chunks(20) {
+            node.send(A, part);
+            node.later(60);
+        }
+        let reported = Vec::from_iter(node.asked().into_iter().filter_map(|action| match action {
+            SessionAction::Ask { ask: RequestToMaster::Arriving { arrival, .. }, .. } => {
+                Some(arrival.arrived_bytes)
+            }
+            _ => None,
+        }));
+        let all = [16, 56, data.len() as u64 - 4];
+        assert_eq!(reported, if is_master_new { &all[..] } else { &[] });
+    }
 }
 
 #[test]

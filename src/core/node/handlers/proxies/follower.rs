@@ -11,12 +11,13 @@ use serde::{Deserialize, Serialize};
 
 use super::feed::{self, LastGenerationFlip, ProxyFeedSender};
 use super::proof::{PositionVerdict, ProxyClaimedPosition};
+use crate::delays::{RetryTimer, TRANSFER_REPORT_EVERY_MS};
 use crate::durus::{Limits, MasterAnswer, RequestToMaster};
 use crate::node::state::{
     Action, Context, HandlerResult, loss_signs, memory, peers, refuse, voter,
 };
 use crate::replication::requests::{self, ReplyEnvelope, RequestEnvelope};
-use crate::types::{BootId, CommitId, ConnId, LinkId, Seq};
+use crate::types::{BootId, CommitId, ConnId, Epoch, LinkId, Now, Seq};
 
 #[derive(Serialize, Deserialize)]
 pub struct FollowingProxy {
@@ -38,6 +39,9 @@ pub struct FollowingProxy {
     oldest_valid_commit_base: Seq,
     supports_restores: bool,
     version: String,
+    /// The epoch in which a client of the proxy has got a turn for its transfer, and when.
+    transfer_turn: Option<(Epoch, Now)>,
+    arrival_timer: RetryTimer,
 }
 
 impl FollowingProxy {
@@ -60,6 +64,8 @@ impl FollowingProxy {
             oldest_valid_commit_base: Seq(follow.proved_from),
             supports_restores: follow.knows_restores,
             version: follow.version.clone(),
+            transfer_turn: None,
+            arrival_timer: RetryTimer::default(),
         }
     }
 
@@ -225,6 +231,28 @@ impl FollowingProxy {
             voter::ask_master(master, request, cx);
         }
         Ok(())
+    }
+
+    pub fn pass_reply(&mut self, reply: ReplyEnvelope, cx: &mut Context) {
+        if matches!(&reply.answer, MasterAnswer::Turn(grant) if grant.is_for_transfer) {
+            self.transfer_turn = Some((reply.epoch, cx.now));
+        }
+        self.send(Kind::Reply(requests::encode_reply(reply)), cx);
+    }
+
+    /// Tells the master how a long message arrives, if a turn may depend on that. The proxy cannot, since its messages
+    /// wait behind that one.
+    pub fn report_arrival(&mut self, arrival: pb::Arrival, cx: &mut Context) {
+        self.transfer_turn.take_if(|(_, at)| cx.now.since_ms(*at) > cx.setup.limits.turn_ms_max());
+        let Some((epoch, master)) = peers::followed_master(cx) else { return };
+        if self.transfer_turn.is_some_and(|(granted_in, _)| granted_in == epoch)
+            && self.arrival_timer.take_if_due(TRANSFER_REPORT_EVERY_MS, cx.now)
+            && !mutant!(LinkTransferUntold)
+        {
+            let ask = RequestToMaster::Arriving { session: None, arrival };
+            let (boot, incarnation) = (self.proxy_id, self.incarnation);
+            voter::ask_master(master, RequestEnvelope { epoch, boot, incarnation, id: 0, ask }, cx);
+        }
     }
 
     fn why_commit_is_refused(&self, ask: &RequestToMaster, cx: &mut Context) -> Option<String> {

@@ -3,8 +3,8 @@
 //! A node or proxy must register first (`register`), and then the master knows which oids its sessions hold. Requests
 //! may arrive twice: repeated commits are recognised by their commit ids, repeated requests for oids by their numbers.
 //!
-//! Each part of `OpenMaster` keeps its state to itself. Three files connect the parts: this one for requests and polls,
-//! `commits` for the way of a commit, and `register` for registrations.
+//! Each part of `OpenMaster` keeps its state to itself. Four files connect the parts: this one for requests and polls,
+//! `commits` for the way of a commit, `register` for registrations, and `lost_senders`.
 
 pub(super) mod acknowledged;
 mod announced;
@@ -15,6 +15,7 @@ pub(super) mod full_disks;
 mod handover;
 mod held;
 mod large_commits;
+mod lost_senders;
 mod oids;
 mod overflow;
 mod progress;
@@ -57,6 +58,7 @@ pub struct OpenMaster {
     answers: CommitAnswers,
     announced: announced::AnnouncedCommits,
     held: HeldCommits,
+    missing: lost_senders::MissingSenders,
     dropped: overflow::DroppedCommits,
     disk_delays: disk_delays::DiskDelays,
     handover: HandoverCommitHold,
@@ -83,6 +85,7 @@ impl OpenMaster {
             answers: CommitAnswers::default(),
             announced: Default::default(),
             held: HeldCommits::default(),
+            missing: Default::default(),
             dropped: Default::default(),
             disk_delays: Default::default(),
             handover: HandoverCommitHold::default(),
@@ -112,6 +115,7 @@ impl OpenMaster {
             send_answer(asker, MasterAnswer::RegisterFirst, cx);
             return Ok(());
         }
+        self.missing.on_request(asker.session_host());
         self.serve(asker, ask, cx)
     }
 
@@ -161,12 +165,20 @@ impl OpenMaster {
                 self.held.on_turn_awaits_room(&asker, session);
                 send_answer(asker, MasterAnswer::Done, cx);
             }
+            Request::Arriving { session, arrival } => {
+                self.held.on_reported_arrival(&asker, session, arrival, cx.now);
+                // Nobody repeats a node's report about its proxy.
+                if session.is_some() {
+                    send_answer(asker, MasterAnswer::Done, cx);
+                }
+            }
             Request::FreeSession { session } => {
                 let session = asker.session_key(session);
                 self.oids.pool_mut().free_session_oids(session);
                 self.announced.on_session_ended(session);
                 self.root_creation_arbiter.forget_session(session);
                 self.held.end_turn(&asker, session.conn_number);
+                self.held.end_claim(session);
                 send_answer(asker, MasterAnswer::Done, cx);
             }
         }

@@ -12,7 +12,7 @@ use packmaster_proto::control::{Keepalive, Lane, PeerMessage};
 use tokio::sync::oneshot;
 
 use super::{PeerPortContext, ProtocolError};
-use crate::net::commit_frames::take_frame;
+use crate::net::commit_frames::{arrival_of_frame, take_frame};
 use crate::net::frame::{self, FrameError, FrameReader};
 use crate::runtime::reactor::{self, ReadStatus, SocketInputSource};
 use crate::security::{MaybeTlsStream, TlsRecordCodec};
@@ -94,8 +94,9 @@ impl ReadHalf {
         if now - *self.last_partial_report_time.get_or_insert(now) >= PARTIAL_REPORT_INTERVAL {
             self.last_partial_report_time = Some(now);
             let MessageSource { node, disk_uuid, lane } = self.message_source;
+            let arrival = arrival_of_frame(&self.partial_frame);
             let keepalive =
-                Keepalive { lane: lane.into(), is_partial: true, ..Keepalive::default() };
+                Keepalive { lane: lane.into(), is_partial: true, arrival, ..Keepalive::default() };
             let message = PeerMessage { kind: Some(Kind::Keepalive(keepalive)) };
             out.push(Input::Peer { from: node, from_disk: disk_uuid, message });
         }

@@ -3,9 +3,13 @@
 use crate::delays::RESERVATION_MS;
 use crate::durus::testing::*;
 use crate::durus::{
-    ForwardedCommit, QueuedTurn, RequestToMaster, SessionAction, SessionHost, SessionKey, TurnQueue,
+    ForwardedCommit, QueuedTurn, RequestToMaster, SessionAction, SessionHost, SessionKey,
+    TurnLimits, TurnQueue,
 };
 use crate::types::{ConnId, NodeId};
+
+const LIMITS: TurnLimits =
+    TurnLimits { length_ms_max: 30_000, wait_ms_max: 30_000, bytes_per_s_min: 0 };
 
 /// What a thread waits for.
 #[derive(Clone)]
@@ -62,6 +66,8 @@ impl Contest {
                         request_id: id,
                         session: key(request.session),
                         request: *request,
+                        asked_at: self.node.now,
+                        limits: LIMITS,
                     };
                     self.turns.enqueue_request(wanted, self.node.now);
                 }

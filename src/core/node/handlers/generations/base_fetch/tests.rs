@@ -343,10 +343,10 @@ fn unneeded_unfinished_bases_are_removed() {
     node.is_given_all(&base.bytes);
     assert!(local_file::has_elected_file(&node.core.cx));
     assert_eq!(node.partials(), [to_come]);
-    // A node that starts in the current generation does not need an unfinished base of it.
+    // Without a fetch, `policy::leftovers` decides. That waits for a current state, and this node hears no leader.
     drop(disk.create(names[1]).unwrap());
     let node = Node::start(&disk, &base);
-    assert_eq!(node.partials(), [to_come]);
+    assert_eq!(node.partials(), [names[1], to_come]);
 }
 
 /// A pack has ended since. The unfinished base also leads to the new generation, as long as a peer has the rest.

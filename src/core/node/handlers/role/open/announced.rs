@@ -13,8 +13,8 @@ use crate::delays::ANNOUNCEMENT_LASTS_MS;
 use crate::durus::memory::{CommitRoom, needs_room};
 use crate::durus::waits::{ClientName, Wait, WaitCause};
 use crate::durus::{Announcement, MasterAnswer, SessionHost, SessionKey};
-use crate::node::state::{Context, memory, peers};
-use crate::types::{BootId, CommitId, Now};
+use crate::node::state::{Context, memory};
+use crate::types::{CommitId, Now};
 
 #[derive(Default, Serialize, Deserialize)]
 pub struct AnnouncedCommits {
@@ -106,6 +106,19 @@ impl AnnouncedCommits {
         }
     }
 
+    pub fn senders(&self) -> impl Iterator<Item = SessionHost> {
+        self.commits.values().map(|commit| commit.session.host)
+    }
+
+    /// A sender that has died would otherwise keep the room for as long as its data may take to arrive. One that has
+    /// just been asked for a long commit may be silent while it prepares that.
+    pub fn on_sender_lost(&mut self, host: SessionHost, now: Now) {
+        for commit in self.commits.values_mut().filter(|commit| commit.session.host == host) {
+            let is_recent = now.since_ms(commit.announced_at) < ANNOUNCEMENT_LASTS_MS;
+            commit.is_expected &= is_recent || mutant!(RoomKeptForLostSender);
+        }
+    }
+
     pub fn on_session_ended(&mut self, session: SessionKey) {
         self.commits
             .values_mut()
@@ -118,24 +131,6 @@ fn greatest_commit_bytes(cx: &Context) -> u64 {
 }
 
 impl OpenMaster {
-    /// A sender that has died would otherwise keep the room for as long as its data may take to arrive.
-    pub fn stop_expecting_lost_senders(
-        &mut self,
-        is_proxy_connected: impl Fn(BootId) -> bool,
-        cx: &Context,
-    ) {
-        let is_connected = |host| match host {
-            SessionHost::Node(id) => id == cx.setup.id || peers::is_peer_alive(id, cx),
-            SessionHost::Proxy(id) => is_proxy_connected(id),
-        };
-        for commit in self.announced.commits.values_mut() {
-            // The heartbeat that reports a new proxy may come after its announcement.
-            let is_recent = cx.now.since_ms(commit.announced_at) < ANNOUNCEMENT_LASTS_MS;
-            commit.is_expected &=
-                is_recent || is_connected(commit.session.host) || mutant!(RoomKeptForLostSender);
-        }
-    }
-
     /// Frees the room that is no longer needed, and asks for the next commits.
     pub(super) fn poll_announced_commits(&mut self, cx: &mut Context) {
         let ended = self

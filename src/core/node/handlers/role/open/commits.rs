@@ -178,6 +178,7 @@ impl OpenMaster {
         cx: &mut Context,
     ) {
         self.answers.await_next_transaction(asker, cx);
+        self.held.end_claim(asker.session_key(commit.session));
         self.oids.pool_mut().mark_stored(commit.records.iter().map(|(oid, _)| *oid));
         self.replicator.append_own(Some(commit), builder, cx);
     }

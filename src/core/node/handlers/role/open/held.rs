@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 
+use packmaster_proto::replication::Arrival;
 use serde::{Deserialize, Serialize};
 
 use super::announced::AnnouncedCommits;
@@ -14,11 +15,12 @@ use super::asker::{RequestKey, send_answer, send_keepalive_to_proxy};
 use super::register::Registrations;
 use crate::durus::waits::{ClientName, Wait, WaitCause};
 use crate::durus::{
-    ClientThread, ForwardedCommit, MasterAnswer, QueuedTurn, TurnGrant, TurnKind, TurnQueue,
-    TurnRequest, TurnStatus, TurnWaitMeter, UncommittedTail, allowed_turn_ms,
+    ClientThread, ForwardedCommit, MasterAnswer, QueuedTurn, SessionHost, SessionKey, TransferStep,
+    TurnGrant, TurnKind, TurnLimits, TurnQueue, TurnRequest, TurnStatus, TurnWaitMeter,
+    UncommittedTail, allowed_turn_ms,
 };
 use crate::node::state::{Context, Event};
-use crate::types::{Now, Seq};
+use crate::types::{NodeId, Now, Seq};
 
 #[derive(Default, Serialize, Deserialize)]
 pub struct HeldCommits {
@@ -176,30 +178,38 @@ impl HeldCommits {
 
     /// A session asks for a turn. `answer_next_turn_request` grants it.
     pub fn on_turn_request(&mut self, asker: RequestKey, request: TurnRequest, cx: &mut Context) {
-        let TurnRequest { report_changes_after, thread, .. } = request;
-        let max_ms = cx.setup.limits.turn_ms_max().min(cx.settings.turn_ms_max);
-        let Some(hold_ms) = allowed_turn_ms(&request, max_ms) else {
-            return send_turn_grant(asker, report_changes_after, cx);
+        let wait_ms_max = cx.setup.limits.turn_ms_max();
+        let limits = TurnLimits {
+            length_ms_max: wait_ms_max.min(cx.settings.turn_ms_max),
+            wait_ms_max,
+            bytes_per_s_min: cx.setup.limits.command_bytes_per_s_min,
         };
-        let session = asker.session_key(request.session);
-        let request = TurnRequest { hold_ms, ..request };
-        let turn = QueuedTurn { reply_to: asker, request_id: asker.request_id, session, request };
+        let (wanted, thread) = (WantedGrant::of(&request), request.thread);
+        let Some(hold_ms) = allowed_turn_ms(&request, limits.length_ms_max) else {
+            return send_turn_grant(asker, WantedGrant { is_for_transfer: false, ..wanted }, cx);
+        };
+        let turn = QueuedTurn {
+            reply_to: asker,
+            request_id: asker.request_id,
+            session: asker.session_key(request.session),
+            request: TurnRequest { hold_ms, ..request },
+            asked_at: cx.now,
+            limits,
+        };
         match self.turn_queue.enqueue_request(turn, cx.now) {
             TurnStatus::Queued => {}
             TurnStatus::StillWaiting => send_still_waiting(asker, thread, cx),
-            TurnStatus::MayContinue => send_turn_grant(asker, report_changes_after, cx),
+            TurnStatus::MayContinue => send_turn_grant(asker, wanted, cx),
         }
     }
 
     /// Grants or declines a request for a turn. Returns whether there was one to answer.
     pub fn answer_next_turn_request(&mut self, cx: &mut Context) -> bool {
         if let Some(turn) = self.turn_queue.decline_next_turn(cx.now) {
-            slog::debug!(cx.log, "turn: declined, since wide turns have used up their share of the time";
+            slog::debug!(cx.log, "turn: declined, since the share of the time does not suffice";
                 "of" => &*turn.request.client_name);
-            let grant = TurnGrant {
-                is_declined: true,
-                ..turn_grant(turn.request.report_changes_after, cx)
-            };
+            let grant =
+                TurnGrant { is_declined: true, ..turn_grant(WantedGrant::of(&turn.request), cx) };
             send_answer(turn.reply_to, MasterAnswer::Turn(grant), cx);
             return true;
         }
@@ -209,7 +219,7 @@ impl HeldCommits {
         let Some(turn) = self.turn_queue.grant_next_turn(delays_held_commit, cx.now) else {
             return false;
         };
-        send_turn_grant(turn.reply_to, turn.request.report_changes_after, cx);
+        send_turn_grant(turn.reply_to, WantedGrant::of(&turn.request), cx);
         true
     }
 
@@ -223,8 +233,45 @@ impl HeldCommits {
         self.turn_queue.end_turn_of_session(asker.session_key(session), asker.request_id);
     }
 
-    pub fn retain_turns(&mut self, keep: impl Fn(&RequestKey) -> bool) {
-        self.turn_queue.retain(|turn| keep(&turn.reply_to));
+    /// The session has stored its commit, or has ended.
+    pub fn end_claim(&mut self, session: SessionKey) {
+        self.turn_queue.end_claim_if(|claimant| claimant == session);
+    }
+
+    /// A node or proxy reports data that arrives from this session's client, or else from the proxy.
+    pub fn on_reported_arrival(
+        &mut self,
+        asker: &RequestKey,
+        session: Option<u64>,
+        arrival: Arrival,
+        now: Now,
+    ) {
+        let step = if session.is_some() { TransferStep::Client } else { TransferStep::Proxy };
+        let is_concerned = |turn: &QueuedTurn<RequestKey>| {
+            turn.session.host == asker.session_host()
+                && session.is_none_or(|session| session == turn.session.conn_number)
+        };
+        self.turn_queue.on_arrival(is_concerned, step, arrival, now);
+    }
+
+    pub fn on_arrival_from_slave(&mut self, slave: NodeId, arrival: Arrival, now: Now) {
+        let is_concerned = |turn: &QueuedTurn<RequestKey>| turn.reply_to.reply_node == slave;
+        self.turn_queue.on_arrival(is_concerned, TransferStep::Slave, arrival, now);
+    }
+
+    /// The nodes and proxies that have a turn, a request for one, or a delayed commit. They may be repeated.
+    pub fn senders(&self) -> impl Iterator<Item = SessionHost> {
+        let of_turns = self.turn_queue.sessions().map(|session| session.host);
+        of_turns.chain(self.commits.iter().map(|held| held.asker.session_host()))
+    }
+
+    /// Drops the turns and the delayed commits of a node or proxy, except those that `keep` selects. A sender that is
+    /// still alive repeats its requests.
+    pub fn forget_requests_of(&mut self, host: SessionHost, keep: impl Fn(&RequestKey) -> bool) {
+        let stays = |asker: &RequestKey| asker.session_host() != host || keep(asker);
+        self.turn_queue.retain(|turn| stays(&turn.reply_to));
+        self.turn_queue.end_claim_if(|claimant| claimant.host == host);
+        self.is_check_due |= self.commits.extract_if(.., |held| !stays(&held.asker)).count() > 0;
     }
 
     pub fn next_turn_end_us(&self) -> Option<u64> {
@@ -238,18 +285,36 @@ impl HeldCommits {
     }
 }
 
-/// Lets a session continue, and names the changes after `changes_after` if it has asked for them.
-fn send_turn_grant(asker: RequestKey, changes_after: Option<Seq>, cx: &mut Context) {
-    send_answer(asker, MasterAnswer::Turn(turn_grant(changes_after, cx)), cx);
+/// What a request wants to be told when its session may continue.
+#[derive(Clone, Copy)]
+struct WantedGrant {
+    changes_after: Option<Seq>,
+    is_for_transfer: bool,
 }
 
-fn turn_grant(changes_after: Option<Seq>, cx: &Context) -> TurnGrant {
+impl WantedGrant {
+    fn of(request: &TurnRequest) -> WantedGrant {
+        WantedGrant {
+            changes_after: request.report_changes_after,
+            is_for_transfer: request.is_for_transfer,
+        }
+    }
+}
+
+fn send_turn_grant(asker: RequestKey, wanted: WantedGrant, cx: &mut Context) {
+    send_answer(asker, MasterAnswer::Turn(turn_grant(wanted, cx)), cx);
+}
+
+fn turn_grant(
+    WantedGrant { changes_after, is_for_transfer }: WantedGrant,
+    cx: &Context,
+) -> TurnGrant {
     let tip = cx.file.tip();
     let after =
         if !mutant!(TurnNamesOnlyUncommitted) { changes_after } else { Some(cx.file.committed()) };
     let oids = after.and_then(|after| cx.file.commit_checker().oids_changed_after(after));
     let tail = oids.map(|oids| UncommittedTail { epoch: tip.epoch, seq: tip.seq, oids });
-    TurnGrant { seq: tip.seq, tail, is_declined: false }
+    TurnGrant { seq: tip.seq, tail, is_declined: false, is_for_transfer }
 }
 
 /// Answers a repeated request that must still wait.

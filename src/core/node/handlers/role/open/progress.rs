@@ -2,6 +2,8 @@
 //!
 //! Only the master sees that a long commit is still arriving from a slave, or is on its way to the voters' disks.
 
+use packmaster_proto::replication::Arrival;
+
 use super::OpenMaster;
 use super::asker::{RequestKey, send_answer};
 use crate::durus::MasterAnswer;
@@ -11,7 +13,10 @@ use crate::types::{NodeId, Seq};
 impl OpenMaster {
     /// A part of a long request has arrived from this node. It may be from any of the proxies that follow the node, and
     /// the commits of all others may wait behind it.
-    pub fn on_part_of_request(&self, from: NodeId, cx: &mut Context) {
+    pub fn on_part_of_request(&mut self, from: NodeId, arrival: Option<Arrival>, cx: &mut Context) {
+        if let Some(arrival) = arrival {
+            self.held.on_arrival_from_slave(from, arrival, cx.now);
+        }
         if !mutant!(RelayedUploadNotReported) {
             self.registered.senders_through(from).for_each(|sender| send_notice(sender, cx));
         }

@@ -288,9 +288,8 @@ impl OpenMaster {
             removed_oids_still_cached,
             revived_oids_by_session,
         };
-        // Turns of an earlier process or incarnation have ended.
-        self.held
-            .retain_turns(|asker| asker.session_host() != holder || registered.is_sender_of(asker));
+        // The requests of an earlier process or incarnation have ended.
+        self.held.forget_requests_of(holder, |asker| registered.is_sender_of(asker));
         self.registered.0.insert(holder, registered);
         let revoked =
             revoked.into_iter().map(|(session, oids)| wire::put_pool(session, oids)).collect();

@@ -297,7 +297,7 @@ fn a_turn_delays_commits_that_would_conflict_with_it() {
     };
     assert_eq!(Seq(seq), core.cx.file.tip().seq, "the client of the next turn is told of all that");
     // The session gives up its turn, and no commit is delayed any more.
-    let over = asks(21, 8, Ask::Release(pb::Release { session: 4, awaits_room: false }));
+    let over = asks(21, 8, Ask::Release(pb::Release { session: 4, ..pb::Release::default() }));
     assert_eq!(answers(hears(&mut core, at(7), 2, over)), [(8, Answer::Done(true))]);
     let before = core.cx.file.tip().seq;
     hears(&mut core, at(8), 2, stores(9, 5, &[1], before));
@@ -401,7 +401,7 @@ fn delayed_commits_of_an_ended_process_are_dropped() {
     hears(&mut core, at(2), 3, asks(31, 1, Ask::Reserve(turn)));
     hears(&mut core, at(3), 2, stores(4, 4, &[1], base));
     hears(&mut core, at(4), 2, registers(22));
-    let over = asks(31, 2, Ask::Release(pb::Release { session: 1, awaits_room: false }));
+    let over = asks(31, 2, Ask::Release(pb::Release { session: 1, ..pb::Release::default() }));
     hears(&mut core, at(5), 3, over);
     assert_eq!(
         (core.cx.file.tip().seq, core.role.as_open_master_mut().unwrap().held.count()),
@@ -621,7 +621,7 @@ fn no_turn_begins_while_a_large_commit_is_built() {
     let large = stores_much(&core, 5, base);
     hears(&mut core, at(2), 2, large);
     assert_eq!(answers(hears(&mut core, at(2), 2, turn(6, 5, None))), []);
-    let over = asks(21, 7, Ask::Release(pb::Release { session: 4, awaits_room: false }));
+    let over = asks(21, 7, Ask::Release(pb::Release { session: 4, ..pb::Release::default() }));
     assert_eq!(answers(hears(&mut core, at(2), 2, over)), [(7, Answer::Done(true))]);
     let mut out = Vec::new();
     (0..5).for_each(|_| core.step(at(2), Input::Tick, &mut out));
@@ -657,7 +657,8 @@ fn a_late_registration_of_an_ended_process_is_ignored() {
         Message::Beat(Box::new(packmaster_proto::control::Beat { boot, ..Default::default() }))
     };
     let is_served = |core: &mut Core, boot| {
-        let request = asks(boot, 1, Ask::Release(pb::Release { session: 1, awaits_room: false }));
+        let request =
+            asks(boot, 1, Ask::Release(pb::Release { session: 1, ..pb::Release::default() }));
         answered(&says(core, core.cx.now, 2, request)) == [(boot, 1)]
     };
     says(&mut core, at(1), 2, beat(22));
@@ -682,7 +683,7 @@ fn what_a_proxy_has_sent_through_its_former_node_is_refused() {
         Message::Register(pb::Register { boot: 77, proxy, ..Default::default() })
     };
     let is_served = |core: &mut Core, node, incarnation| {
-        let ask = Some(Ask::Release(pb::Release { session: 1, awaits_room: false }));
+        let ask = Some(Ask::Release(pb::Release { session: 1, ..pb::Release::default() }));
         let request = pb::ClientRequest { epoch: 0, boot: 77, incarnation, id: 1, ask };
         answered(&says(core, at(1), node, Message::ClientRequest(request))) == [(77, 1)]
     };
