@@ -20,6 +20,7 @@ use packmaster_core::shelf::Moment;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::plan_restore::State;
 use packmaster_proto::admin::{Pack, PackVerb, Restore};
+use packmaster_proto::control::RestoreSource;
 use packmaster_server::errln;
 
 use self::interrupt::InterruptGuard;
@@ -98,8 +99,8 @@ pub(in crate::ctl) fn run(
         InterruptGuard::install_signal_handlers(!args.yes && io::stdin().is_terminal())?;
     let from = args.from.as_ref().or(args.standard_input.as_ref());
     let dry_run = |file_bytes| {
-        let source = Some(Default::default());
-        client.look(Verb::Restore(Restore { source, dry_run: true, release: false, file_bytes }))
+        let source = Some(RestoreSource { file_bytes, ..RestoreSource::default() });
+        client.look(Verb::Restore(Restore { source, dry_run: true, release: false }))
     };
     // A dry run comes first, so that a refusal does not wait for the files to be read.
     dry_run(from.map(|_| 0))?;
@@ -138,8 +139,7 @@ pub(in crate::ctl) fn run(
     }
     let last_decision = client.status()?.decisions;
     interrupt.lock_pending_cleanup().command_prints_outcome = true;
-    let source = Some(planned.to_restore_source());
-    let restore = Restore { source, file_bytes: planned.file_bytes, ..Restore::default() };
+    let restore = Restore { source: Some(planned.to_restore_source()), ..Restore::default() };
     client.change(Verb::Restore(restore))?;
     let (text, generation) = wait_for_restore_end(client, last_decision, &interrupt)
         .map_err(|failure| planned.add_damage_advice(failure))?;

@@ -273,8 +273,12 @@ impl PreparedRestore {
             Chain::from_hex(hex).map(|chain| chain.0.to_vec().into()).unwrap_or_default()
         };
         let what = self.target_description.clone();
-        let sent =
-            RestoreSource { upload: self.upload_id.unwrap_or(0), what, ..Default::default() };
+        let sent = RestoreSource {
+            upload: self.upload_id.unwrap_or(0),
+            what,
+            file_bytes: self.file_bytes,
+            ..Default::default()
+        };
         let Some(state) = &self.preview.target_state else { return sent };
         RestoreSource {
             generation: state.generation,

@@ -23,7 +23,9 @@ pub(super) fn plan_restore(
             `packmaster ctl pack --wait`, and then restore"
             .into());
     }
-    let purpose = Purpose::Restore { bytes_max: restore.file_bytes };
+    let purpose = Purpose::Restore {
+        bytes_max: restore.source.as_ref().and_then(|source| source.file_bytes),
+    };
     view.pack_facts().check_start(purpose).map_err(Rejection::from_pack_check)?;
     let beats = cx.control.members().filter_map(|member| view.heartbeat(member.id));
     let mut proxies = beats.flat_map(|beat| &beat.report().proxies);

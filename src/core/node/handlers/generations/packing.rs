@@ -580,8 +580,10 @@ fn check_disk_space(
 
 /// A pack that has begun is not given up because commits have used some of its space: only its end frees any.
 fn least_space_to_build(pack: &Pack, seal: &PackMarkResult, shared: &Shared, cx: &Context) -> u64 {
+    let restored_bytes = cx.control.restoring().and_then(|it| it.source.as_ref()?.file_bytes);
+    let live_bytes = cx.file.tip().offset.saturating_sub(shared.garbage.bytes(cx));
     let base_bytes = match pack.base_len.max(seal.kept_bytes) {
-        0 => cx.file.tip().offset.saturating_sub(shared.garbage.bytes(cx)),
+        0 => live_bytes.min(restored_bytes.unwrap_or(u64::MAX)),
         known => known,
     };
     if cx.control.restoring().is_some() {
