@@ -130,7 +130,10 @@ fn a_backup_is_restored_on_a_small_disk_and_refused_with_the_sizes_on_a_full_one
     other.ctl(&restore).done();
     wait_generation(&other, 2);
 
-    other.nodes[0].small_disk().fill(16 << 20);
+    let disk = other.nodes[0].small_disk();
+    disk.fill(16 << 20);
+    other.wait_for("the earlier state to yield", |_| (disk.free_bytes() > 32 << 20).then_some(()));
+    disk.fill(16 << 20);
     let refused = other.ctl(&restore);
     assert_eq!(refused.code, Some(1));
     assert!(format!("{}{}", refused.stdout, refused.stderr).contains("must stay free for commits"));
