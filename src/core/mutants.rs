@@ -490,6 +490,7 @@ mutants! {
     TransferNotExtended: "a turn for a transfer is extended while its data moves", "packmaster 0.8.0";
     SlowTransferExtended: "a turn is not extended for data that would arrive too late", "design";
     LinkTransferUntold: "a node tells the master how the commit of its proxy arrives", "design";
+    PreferenceEndsTurn: "a proxy stays with a fit node while a client has a long turn", "packmaster 0.8.0";
     TurnsOutliveOwner: "turns and delayed commits end with the link of their node or proxy", "packmaster 0.8.0";
     ShareAwaited: "an attempt begins without its turn if the share of the time is used up", "packmaster 0.7.0";
     DelayedCommitKeepsRoom: "a delayed commit gives up its memory if a turn's client needs it", "packmaster 0.7.0";

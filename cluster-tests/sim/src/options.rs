@@ -200,7 +200,7 @@ pub enum SlowJob {
     UsesManyObjects,
     /// Several such jobs store large commits under memory limits (`world::uploads`).
     Uploads,
-    /// A short and a long job are repeated without a pause. This and the next three are in `world::turn_costs`.
+    /// A short and a long job are repeated without a pause. This and the next four are in `world::turn_costs`.
     SharesTheTime,
     /// It competes with eight fast writers.
     HasManyRivals,
@@ -208,13 +208,24 @@ pub enum SlowJob {
     Imports,
     /// Its proxy or node is killed during its turn.
     Dies,
+    /// Another client of its proxy commits during its turn, so that the proxy prefers another node.
+    HasMovingProxy,
 }
 
 impl SlowJob {
     /// Such a job needs `limits.wait_max` as shipped, and brings its own rivals.
     pub(crate) fn has_long_turns(self) -> bool {
         use SlowJob::*;
-        matches!(self, UsesManyObjects | Uploads | SharesTheTime | HasManyRivals | Imports | Dies)
+        matches!(
+            self,
+            UsesManyObjects
+                | Uploads
+                | SharesTheTime
+                | HasManyRivals
+                | Imports
+                | Dies
+                | HasMovingProxy
+        )
     }
 }
 
@@ -559,7 +570,11 @@ impl Options {
             }),
             judges_progress: job == SlowJob::Imports,
             wait_max_ms: if job.has_long_turns() { 60_000 } else { Options::default().wait_max_ms },
-            proxies: if matches!(job, SlowJob::Reports | SlowJob::Dies) { 2 } else { 1 },
+            proxies: if matches!(job, SlowJob::Reports | SlowJob::Dies | SlowJob::HasMovingProxy) {
+                2
+            } else {
+                1
+            },
             snapshot_reads_ms: (job == SlowJob::Reports).then_some(60_000),
             faults: false,
             faults_ms: 500,

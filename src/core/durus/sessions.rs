@@ -66,7 +66,7 @@ use super::progress::TransferProgress;
 use super::reads::snapshots::SnapshotLosses;
 use super::requests::RequestToMaster;
 use super::turns::delayed_syncs::DelayedSync;
-use super::turns::{LastCollision, TurnOwners};
+use super::turns::{LastCollision, TurnEvent, TurnOwners};
 use super::waits::ClientName;
 use crate::types::{BootId, CommitId, ConnId, Generation, Now, Oid, Seq};
 
@@ -469,6 +469,7 @@ impl Sessions {
 
     /// Removes a closed session, and what it waits for.
     pub(super) fn remove_closed_session(&mut self, conn: ConnId, out: &mut Vec<SessionAction>) {
+        self.change_turn_stage(conn, TurnEvent::Ended);
         let mut session = self.sessions.remove(&conn).expect("a session is forgotten once");
         self.waiters.end_wait(conn, &mut session.stage);
         self.total_memory_bytes -= session.counted_memory_bytes;

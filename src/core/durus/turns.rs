@@ -50,7 +50,7 @@ pub use queue::{TurnQueue, TurnStatus};
 pub use request::{QueuedTurn, TurnKind, TurnRequest, allowed_turn_ms};
 pub(super) use retries::{Failure, SYNCS_BETWEEN_ATTEMPTS_MAX};
 pub use scope::TurnScope;
-pub(super) use stage::{TurnOwners, TurnStage};
+pub(super) use stage::{TurnEvent, TurnOwners, TurnStage};
 pub(super) use taking::CommandAwaitingTurn;
 pub use transfer::{TransferStep, TurnLimits};
 pub use waiting_notice::ClientThread;

@@ -199,6 +199,7 @@ impl Proxy {
             return;
         }
         let oldest_seq = self.enrollment.sessions.oldest_snapshot_seq(self.now);
+        self.nodes.set_has_costly_turn(self.enrollment.sessions.has_costly_turn(self.now));
         self.nodes.set_snapshots(oldest_seq.zip(self.snapshot_age_limit_ms));
         if let Some(ChosenNode { name, why, lacks_snapshot, link_with_upload }) =
             self.nodes.choose_node_to_follow(self.now)

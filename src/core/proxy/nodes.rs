@@ -75,7 +75,9 @@ pub struct NodeSelector {
     /// Since when another node is better, and for how many milliseconds that must last.
     pending_switch_timer: Option<(Now, u64)>,
     has_long_commits: bool,
-    /// `pending_switch_timer` is for a mere preference, which waits for long commits and other transfers.
+    /// A change of the node ends all turns.
+    has_costly_turn: bool,
+    /// `pending_switch_timer` is for a mere preference, which waits for long commits, other transfers and costly turns.
     is_switch_deferred: bool,
     last_commit_time: Option<Now>,
     /// When the master has last said that a commit makes progress.
@@ -351,6 +353,10 @@ impl NodeSelector {
         candidates
     }
 
+    pub fn set_has_costly_turn(&mut self, has_costly_turn: bool) {
+        self.has_costly_turn = has_costly_turn;
+    }
+
     pub fn set_snapshots(&mut self, oldest_seq_and_age_ms_max: Option<(Seq, u64)>) {
         self.snapshots = oldest_seq_and_age_ms_max;
     }
@@ -551,7 +557,8 @@ impl NodeSelector {
             self.pending_switch_timer.filter(|(_, before)| *before == ms).unwrap_or((now, ms))
         });
         let has_backlog = self.followed_flow().is_some_and(|flow| flow.has_backlog(now));
-        self.is_switch_deferred = may_stay && (self.has_long_commits || has_backlog);
+        self.is_switch_deferred =
+            may_stay && (self.has_long_commits || self.has_costly_turn || has_backlog);
         self.pending_switch_timer
             .take_if(|(since, ms)| now.since_ms(*since) >= *ms && !self.is_switch_deferred)?;
         Some(self.switch_to_node(best, now))

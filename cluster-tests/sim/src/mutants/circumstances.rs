@@ -35,6 +35,7 @@ pub fn options_for(mutant: Mutant) -> Options {
         | M::TransferNotExtended
         | M::SlowTransferExtended
         | M::LinkTransferUntold => slow_job(SlowJob::Imports),
+        M::PreferenceEndsTurn => slow_job(SlowJob::HasMovingProxy),
         M::TurnsOutliveOwner => slow_job(SlowJob::Dies),
         M::ShareAwaited | M::DelayedCommitKeepsRoom => Options::with_uploads(1),
         M::RoomWaitUntold => Options::with_uploads(2),

@@ -52,6 +52,7 @@ impl World {
             SlowJob::HasManyRivals => self.check_job_among_fast_rivals(),
             SlowJob::Imports => self.check_imports(),
             SlowJob::Dies => self.check_turns_die_with_their_owners(),
+            SlowJob::HasMovingProxy => self.check_turn_outlasts_preference(),
             SlowJob::Writes => self.check_only_rivals_wait(),
             SlowJob::AbortsRepeatedly => {
                 for retry in

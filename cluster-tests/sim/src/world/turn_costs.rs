@@ -121,9 +121,10 @@ impl World {
         // Elsewhere, its commits could wait behind the data on a line.
         self.clients[editor].probing = Some(self.ledger.master().unwrap_or(0));
         self.clients[editor].rest_us = SECOND_US / 20;
+        let work_us = self.rng.between(100_000, 4 * SECOND_US);
         let import = |world: &mut World, transfer_s: u64| {
             world.clients[job].large_commit = (transfer_s * IMPORT_BYTES_PER_S) as usize;
-            world.attempt_for(job, HOT, SECOND_US / 2)
+            world.attempt_for(job, HOT, work_us)
         };
         let is_stored = import(self, 2) || import(self, 2);
         assert!(
@@ -174,6 +175,28 @@ impl World {
         self.clients[doomed].rest_us = SECOND_US / 20;
         self.begin_long_turns(&[survivor]);
         self.kill_place(proxy + 1, doomed);
+    }
+
+    /// The second proxy follows a slave while its clients store nothing, and the master for a minute after a commit.
+    pub(super) fn check_turn_outlasts_preference(&mut self) {
+        let [job, neighbour] =
+            [HOT, OTHER_HOT].map(|counter| self.new_job_at(self.hosts.len() + 1, counter));
+        let writer = self.fast_writer_at(0, HOT);
+        self.clients[writer].rest_us = SECOND_US / 20;
+        let is_through = (0..TRIES_MAX).any(|_| self.attempt_for(job, HOT, LONG_WORK_US));
+        assert!(is_through, "violated NoneStarves: a long job has failed {TRIES_MAX} times");
+        self.idle(MINUTE_US + 2 * SECOND_US);
+        self.begin_long_turns(&[job]);
+        self.carry_out(job, Order::Read(HOT));
+        let changes_before = self.node_changes_of_proxy(1);
+        self.attempt_for(neighbour, OTHER_HOT, 0);
+        self.idle(LONG_WORK_US);
+        let is_stored = self.carry_out(job, Order::Change(HOT));
+        assert!(is_stored, "violated NoneStarves: a job has lost its turn without a fault");
+        self.idle(SECOND_US);
+        if self.node_changes_of_proxy(1) > changes_before {
+            self.count("proxy moves after a turn");
+        }
     }
 
     fn begin_long_turns(&mut self, jobs: &[usize]) {

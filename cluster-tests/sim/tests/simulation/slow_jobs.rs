@@ -17,6 +17,7 @@ short_and_long!(
     a_job_gets_through_among_eight_fast_rivals,
     a_job_without_a_conflict_needs_two_attempts,
     a_turn_dies_with_its_owner,
+    a_proxy_stays_with_its_node_during_a_long_turn,
 );
 
 /// Every second seed has a cluster of one node.
@@ -74,4 +75,9 @@ fn a_job_without_a_conflict_needs_two_attempts(length: Length) {
 
 fn a_turn_dies_with_its_owner(length: Length) {
     length.demand(&length.run(4, 16, options(SlowJob::Dies)), &["turn of a client that has died"]);
+}
+
+fn a_proxy_stays_with_its_node_during_a_long_turn(length: Length) {
+    let options = Options::with_slow_job(SlowJob::HasMovingProxy);
+    length.demand(&length.run(2, 12, |_| options.clone()), &["proxy moves after a turn"]);
 }

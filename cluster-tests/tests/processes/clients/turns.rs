@@ -1,11 +1,14 @@
 //! Conflicts that a stock server would spare its clients, waits for turns, and snapshot reads.
 
+use std::time::Duration;
+
 use cluster_tests::client::{Client, Committed, Loaded, commit_data, record};
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::proxy::Proxy;
 use cluster_tests::stock_client::StockClient;
 use cluster_tests::wait::LONG_LIMIT;
 use cluster_tests::{permit, python};
+use rustix::process::Signal;
 use serde_json::json;
 
 #[test]
@@ -55,10 +58,10 @@ fn a_client_that_stalls_in_its_turn_is_passed_over_and_then_checked() {
     cluster.finish();
 }
 
-/// Lets a job earn a turn of about 20 s for `root['hot']`, and begin it. After a large commit, one conflict is enough.
+/// Lets a job earn a turn of about 20 s for `root['hot']`, and begin it. The last two failures have short turns.
 pub fn begin_long_turn(job: &mut StockClient, rival: &mut StockClient) {
-    job.commit("import os, time; root.update(hot=Dict(n=0), big=Dict(n=os.urandom(1200000)))");
-    for seconds in [0.2, 10.0] {
+    job.commit("import time; root.update(hot=Dict(n=0))");
+    for seconds in [0.0, 0.6, 0.6, 10.0] {
         assert_eq!(
             job.run(&format!("c.abort(); root['hot']['n'] += 1; time.sleep({seconds})")),
             "done"
@@ -99,7 +102,7 @@ fn only_a_rival_waits_for_a_turn_and_the_status_names_the_client() {
 }
 
 #[test]
-fn an_attempt_begins_without_a_turn_when_wide_turns_have_used_up_their_share() {
+fn an_attempt_begins_without_a_turn_when_turns_have_used_up_their_share() {
     let cluster = Builder::default().nodes(1).start();
     let proxy = Proxy::start(&cluster, &[]);
     let [mut job, mut rival] = [(); 2].map(|()| StockClient::connect(proxy.address));
@@ -110,17 +113,78 @@ fn an_attempt_begins_without_a_turn_when_wide_turns_have_used_up_their_share() {
             let metric = "packmaster_turn_wait_seconds_total{turn=\"transaction\"}";
             cluster.metric(0, metric).filter(|seconds| *seconds >= 8)
         });
-        assert_eq!(job.run("root['big']['n'] = os.urandom(1200000); c.commit()"), "done");
+        assert_eq!(job.run("c.commit()"), "done");
         assert_eq!(waiting.join().unwrap(), "WriteConflictError");
     });
     cluster.ctl(&["log", "--level", "debug", "--for", "10m"]).done();
-    assert_eq!(job.run("c.abort(); root['hot']['n'] += 1"), "done");
-    rival.commit("root['hot']['n'] += 1");
-    assert_eq!(job.run("c.commit()"), "WriteConflictError");
+    for _ in 0..2 {
+        assert_eq!(job.run("c.abort(); root['hot']['n'] += 1; time.sleep(0.6)"), "done");
+        rival.commit("root['hot']['n'] += 1");
+        assert_eq!(job.run("c.commit()"), "WriteConflictError");
+    }
     job.commit("root['hot']['n'] += 1");
     cluster.wait_for("the master to decline the turn", |cluster| {
         cluster.nodes[0].log_text().contains("turn: declined").then_some(())
     });
+    drop(proxy);
+    cluster.finish();
+}
+
+/// Sends a commit of 1 MB in 2 s. Meanwhile the editor changes the root, which the job has in its cache.
+fn store_slowly(job: &mut Client, oid: u64, editor: &mut Client) -> bool {
+    job.sync().unwrap();
+    assert!(matches!(job.load(0).unwrap(), Loaded::Record(_)));
+    job.send(b"C").unwrap();
+    assert_eq!(job.receive::<4>().unwrap(), [0; 4]);
+    let data = commit_data(&[(oid, record(oid, &[7; 1_000_000], &[]))]);
+    let (first, second) = data.split_at(data.len() / 2);
+    let mut send = |half: &[u8]| {
+        for part in half.chunks(half.len() / 20) {
+            job.send(part).unwrap();
+            std::thread::sleep(Duration::from_millis(50));
+        }
+    };
+    send(first);
+    std::thread::scope(|scope| {
+        scope.spawn(|| editor.store(0, b"edited"));
+        send(second);
+    });
+    &job.receive::<1>().unwrap() == b"O"
+}
+
+#[test]
+fn a_refused_commit_gets_a_turn_for_its_transfer() {
+    let cluster = Cluster::start();
+    let proxy = Proxy::start(&cluster, &[]);
+    let mut editor = Client::connect(cluster.nodes[cluster.master()].durus).unwrap();
+    editor.new_oids(1).unwrap();
+    editor.store(0, b"first");
+    let mut job = Client::connect(proxy.address).unwrap();
+    let oid = job.new_oids(1).unwrap()[0];
+    assert_eq!([(); 2].map(|()| store_slowly(&mut job, oid, &mut editor)), [false, true]);
+    drop(proxy);
+    cluster.finish();
+}
+
+#[test]
+fn a_turn_ends_with_the_proxy_of_its_client() {
+    let cluster = Builder::default().nodes(1).start();
+    let proxy = Proxy::start(&cluster, &[]);
+    let mut job = StockClient::connect(proxy.address);
+    let mut rival = StockClient::connect(cluster.nodes[0].durus);
+    begin_long_turn(&mut job, &mut rival);
+    let metric = "packmaster_turn_wait_seconds_total{turn=\"transaction\"}";
+    let waited_s = std::thread::scope(|scope| {
+        let waiting = scope.spawn(|| rival.commit("root['hot']['n'] += 1"));
+        let waited_s = cluster.wait_for("the rival to wait", |cluster| {
+            cluster.metric(0, metric).filter(|seconds| *seconds >= 1)
+        });
+        proxy.signal(Signal::KILL);
+        waiting.join().unwrap();
+        waited_s
+    });
+    let further_s = cluster.metric(0, metric).unwrap() - waited_s;
+    assert!(further_s < 10, "the turn of 20 s has lasted for {further_s} s without its client");
     drop(proxy);
     cluster.finish();
 }

@@ -135,7 +135,7 @@ fn a_commit_that_a_turn_delays_gives_up_its_memory_to_the_client_of_that_turn() 
             assert_eq!(job.run(change), "done", "at {homes:?}");
             assert_eq!(waiting.join().unwrap(), "WriteConflictError");
         });
-        // The next job needs the share of wide turns, which a new master has in full.
+        // The next job needs the share of turns, which a new master has in full.
         site.hosts.type_in(0, "packmaster ctl pack --wait");
     }
 }

@@ -11,7 +11,7 @@ use super::node::{CommittedStateView, SessionAction};
 use super::sync_rounds::CommittedSeqWaiter;
 use super::wait_state::{CommandAwaitingSeq, CommitInFlight, WaitState};
 use crate::durus::requests::MasterAnswer;
-use crate::durus::turns::Failure;
+use crate::durus::turns::{Failure, TurnEvent};
 use crate::durus::wire;
 use crate::milestones::{self, DurusCommandKind, Milestone};
 use crate::types::{ConnId, Now, Oid, Seq};
@@ -193,6 +193,7 @@ impl Sessions {
         let command = DurusCommandKind::Commit(commit_id, commit.seq);
         let since = self.sessions[&conn].commit_timed_since();
         milestones::record_milestone(Milestone::Answered(command, since));
+        self.change_turn_stage(conn, TurnEvent::Ended);
         self.release_room(conn, out);
         let session = self.sessions.get_mut(&conn).expect("a commit has a session");
         session.restart_input_timeout(now);

@@ -14,7 +14,7 @@ use super::wait_state::{CommandAwaitingSeq, CommandToRepeat, CommitInFlight, Wai
 use super::{Sessions, open_session_mut};
 use crate::durus::Limits;
 use crate::durus::requests::{ForwardedCommit, RequestToMaster};
-use crate::durus::turns::is_thread_marker;
+use crate::durus::turns::{TurnEvent, is_thread_marker};
 use crate::durus::wire::{self, Command};
 use crate::milestones::{self, ConflictCause, DurusCommandKind, Milestone};
 use crate::types::{CommitId, ConnId, Now, Oid};
@@ -536,8 +536,7 @@ impl Sessions {
         }
         session.last_commit_lacked_space = false;
         session.unused_oids.on_commit_sent(&records);
-        // The master ends the turn when it gets the commit.
-        self.remove_requested_turn(conn);
+        self.change_turn_stage(conn, TurnEvent::CommitSent);
         self.detect_same_thread_conflict(conn, records.iter().map(|(oid, _)| *oid));
         let request_id = self.next_request_id();
         let commit = CommitInFlight {

@@ -19,20 +19,28 @@ pub(in crate::durus) struct TurnStage {
     /// The master extends the turn if it is told how the data arrives.
     reports_transfer: bool,
     last_report_at: Option<Now>,
+    /// When the session has asked for a turn whose loss would cost its client much work.
+    costly_since_us: Option<u64>,
 }
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(in crate::durus) struct RequestedTurn {
     pub request_id: u64,
     pub kind: TurnKind,
+    /// Set for a transfer and for a long attempt turn.
+    pub costly_since_us: Option<u64>,
 }
 
-pub(super) enum TurnEvent {
+pub(in crate::durus) enum TurnEvent {
     Requested(RequestedTurn),
-    Answered { reports_transfer: bool },
+    Answered {
+        reports_transfer: bool,
+    },
     TransferReported(Now),
     AttemptBegun,
     Overtaken,
+    /// The master ends the turn when it gets the commit. Until then, its loss would still be costly.
+    CommitSent,
     Ended,
 }
 
@@ -59,6 +67,7 @@ impl TurnStage {
 pub(in crate::durus) struct TurnOwners {
     by_unanswered_request_id: BTreeMap<u64, ConnId>,
     attempt_holders: BTreeSet<ConnId>,
+    costly_turns: BTreeSet<(u64, ConnId)>,
 }
 
 impl TurnOwners {
@@ -66,10 +75,14 @@ impl TurnOwners {
         if let Some(turn) = stage.request {
             self.by_unanswered_request_id.remove(&turn.request_id);
         }
+        if let Some(since_us) = stage.costly_since_us {
+            self.costly_turns.remove(&(since_us, conn));
+        }
         *stage = match event {
             TurnEvent::Requested(turn) => TurnStage {
                 request: Some(turn),
                 holds_attempt: stage.holds_attempt,
+                costly_since_us: turn.costly_since_us.or(stage.costly_since_us),
                 ..TurnStage::default()
             },
             TurnEvent::Answered { reports_transfer } => {
@@ -78,6 +91,9 @@ impl TurnOwners {
             TurnEvent::TransferReported(at) => TurnStage { last_report_at: Some(at), ..*stage },
             TurnEvent::AttemptBegun => TurnStage { holds_attempt: true, ..*stage },
             TurnEvent::Overtaken => TurnStage { holds_attempt: false, ..*stage },
+            TurnEvent::CommitSent => {
+                TurnStage { costly_since_us: stage.costly_since_us, ..TurnStage::default() }
+            }
             TurnEvent::Ended => TurnStage::default(),
         };
         self.list(conn, stage);
@@ -87,11 +103,16 @@ impl TurnOwners {
         if let Some(turn) = stage.request.filter(|_| stage.awaits_answer()) {
             self.by_unanswered_request_id.insert(turn.request_id, conn);
         }
+        self.costly_turns.extend(stage.costly_since_us.map(|since_us| (since_us, conn)));
         set_member(&mut self.attempt_holders, conn, stage.holds_attempt);
     }
 
     pub fn session_of_request(&self, id: u64) -> Option<ConnId> {
         self.by_unanswered_request_id.get(&id).copied()
+    }
+
+    pub(super) fn newest_costly_turn_us(&self) -> Option<u64> {
+        self.costly_turns.last().map(|(since_us, _)| *since_us)
     }
 
     pub(super) fn attempt_holders(&self) -> impl Iterator<Item = ConnId> {

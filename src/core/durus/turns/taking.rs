@@ -183,7 +183,7 @@ impl Sessions {
         let id = self.next_request_id();
         let wait_ms = wait_ms.min(self.limits.turn_ms_max());
         self.set_wait_state(conn, WaitState::Turn { then, wait_ms }, now);
-        self.send_turn_request(conn, id, request, out);
+        self.send_turn_request(conn, id, request, now, out);
     }
 
     fn send_turn_request(
@@ -191,16 +191,25 @@ impl Sessions {
         conn: ConnId,
         id: u64,
         request: TurnRequest,
+        now: Now,
         out: &mut Vec<SessionAction>,
     ) {
-        let turn = RequestedTurn { request_id: id, kind: request.kind };
+        let is_costly = request.is_for_transfer || request.hold_ms > COMMIT_TURN_MS_MAX;
+        let costly_since_us = is_costly.then_some(now.mono_us);
+        let turn = RequestedTurn { request_id: id, kind: request.kind, costly_since_us };
         self.change_turn_stage(conn, TurnEvent::Requested(turn));
         out.push(SessionAction::Ask { id, ask: RequestToMaster::Turn(request.into()) });
     }
 
-    fn change_turn_stage(&mut self, conn: ConnId, event: TurnEvent) {
+    pub(in crate::durus) fn change_turn_stage(&mut self, conn: ConnId, event: TurnEvent) {
         let session = self.sessions.get_mut(&conn).expect("the session exists");
         self.turn_owners.change_stage(conn, &mut session.turn, event);
+    }
+
+    /// Whether a client would lose much work with its turn. The turn of a client that idles has expired at some time.
+    pub fn has_costly_turn(&self, now: Now) -> bool {
+        let lasts = |since_us: u64| now.mono_us < since_us + self.limits.wait_max_ms * 1000;
+        self.turn_owners.newest_costly_turn_us().is_some_and(lasts) && !mutant!(PreferenceEndsTurn)
     }
 
     /// The sessions that have a turn or ask for one.
@@ -227,7 +236,7 @@ impl Sessions {
                     is_for_transfer: session.turn.reports_transfer(),
                 };
                 let request = self.commit_turn_request(conn, rest, now);
-                self.send_turn_request(conn, turn.request_id, request, out);
+                self.send_turn_request(conn, turn.request_id, request, now, out);
             }
         }
     }
@@ -393,19 +402,10 @@ impl Sessions {
         }
     }
 
-    /// Forgets the session's turn, and returns it.
-    pub(in crate::durus) fn remove_requested_turn(
-        &mut self,
-        conn: ConnId,
-    ) -> Option<RequestedTurn> {
-        let turn = self.sessions[&conn].turn.request()?;
-        self.change_turn_stage(conn, TurnEvent::Ended);
-        Some(turn)
-    }
-
     /// Tells the master that the session does not need its turn any more.
     pub(in crate::durus) fn release_turn(&mut self, conn: ConnId, out: &mut Vec<SessionAction>) {
-        if let Some(turn) = self.remove_requested_turn(conn) {
+        if let Some(turn) = self.sessions[&conn].turn.request() {
+            self.change_turn_stage(conn, TurnEvent::Ended);
             let id = self.next_request_id();
             out.push(SessionAction::Release { id, session: conn.0, asked: turn.request_id });
         }
