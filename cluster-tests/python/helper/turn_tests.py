@@ -33,10 +33,10 @@ class Tests(unittest.TestCase):
         return thread
 
     def earn_long_turn(self, job, web):
-        """A large commit gets a turn after one conflict. The turn grows to twice the time of its attempts."""
-        job.root.update(hits=PersistentDict(count=0), report=PersistentDict(data=os.urandom(LARGE_BYTES)))
+        """The last two failures have short turns. The next turn is twice as long as the last attempt."""
+        job.root.update(hits=PersistentDict(count=0), report=PersistentDict())
         job.commit()
-        for seconds in [0.2, 2.5 * TIMEOUT_S]:
+        for seconds in [0, 0.6, 0.6, 2.5 * TIMEOUT_S]:
             job.abort()
             job.root["report"]["hits"] = job.root["hits"]["count"]
             time.sleep(seconds)
