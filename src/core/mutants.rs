@@ -545,7 +545,7 @@ mutants! {
     SwitchDoesNotWait: "the election of a switch waits for a majority that is ready", "packmaster 0.8.0";
     AwaitedRebaseThrottled: "a rebase that commits wait for has no rate and no low priority", "packmaster 0.8.0";
     LowRateMultiplies: "pack.rate does not hold back the work on what clients add", "packmaster 0.8.0";
-    RestartsMultiply: "a pack that starts again is not slow for what clients have added since its first start", "design";
+    RestartsMultiply: "a pack that starts again is not slow for what clients have added meanwhile", "design";
     MarkRepeatsInVain: "a mark is extended only when the commits that it has seen are committed", "packmaster 0.8.0";
     GarbageReplayed: "a rebase fetches the base if the missing tails are longer", "packmaster 0.8.0";
     PacksStarveMembers: "a change of the members waits for one pack at most", "packmaster 0.8.0";

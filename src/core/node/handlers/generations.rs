@@ -385,6 +385,7 @@ impl GenerationHandler {
         awaited::awaited_jobs(self.waiters(has_waiting_client, cx), cx)
             .chain(cx.jobs.running().filter(removes_damage).map(|(job, _)| job))
             .chain(self.pack.losing_mark_job())
+            .chain(self.pack.running_jobs().filter(|_| self.restarted_rate.has_file_doubled()))
             .chain(cx.file.next_file().and_then(NextGenerationFile::urgent_job))
             .collect()
     }

@@ -2,7 +2,8 @@
 //!
 //! `pack.rate` applies to the data that the file has when a pack begins. If that were measured anew after each
 //! election, an attempt would be slow for all that clients have added during the earlier ones, and so the attempts
-//! would get longer each time. Instead the rate rises by the factor by which the file has grown.
+//! would get longer each time. Instead the rate rises by the factor by which the file has grown. A low priority
+//! on busy processors would have the same effect, so it ends when the file has doubled.
 
 use serde::{Deserialize, Serialize};
 
@@ -50,6 +51,11 @@ impl RestartedRate {
     /// For the heartbeats. 0 if it is not known.
     pub fn first_file_bytes(&self) -> u64 {
         self.0.map_or(0, |known| known.first_bytes)
+    }
+
+    pub fn has_file_doubled(&self) -> bool {
+        self.0.is_some_and(|known| known.newest_bytes / 2 >= known.first_bytes)
+            && !mutant!(RestartsMultiply)
     }
 
     pub fn raise(&self, rate: u64) -> u64 {
