@@ -15,8 +15,8 @@
 //!    beside attempt turns. Its commit can be refused only if an attempt turn holds it back, or the client is too slow.
 //! 4. **A refused client gets a turn for its transfer** (`TransferHasItsTurn`): its next commit turn is extended while
 //!    the data moves fast enough (`transfer`). So is the commit turn within an attempt turn.
-//! 5. **Long turns have one share of the time** (`TurnsKeepTheirShare`), which goes first to whoever has starved longest
-//!    (`share`). An attempt for which it does not suffice begins without a turn.
+//! 5. **Long turns have one share of the time** (`TurnsKeepTheirShare`), which goes first to whoever has starved
+//!    longest (`share`). An attempt for which it does not suffice begins without a turn.
 //! 6. **A turn ends with the work that needed it** (`TurnEndsWithWork`). A failure earns one turn, and an attempt that
 //!    does not fail ends the streak of failures. A sync that follows another one at once continues its turn.
 //! 7. **Nobody starves** (`NoneStarves`). A turn grows until it is long enough, and the oldest turn waits for no other.

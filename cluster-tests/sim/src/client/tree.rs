@@ -1,5 +1,5 @@
-//! A tree of objects below the last holder, on which a mark has to work. Its client lets it grow, cuts branches off, and
-//! links them again some commits later. So garbage becomes live again, also while a pack runs.
+//! A tree of objects below the last holder, on which a mark has to work. Its client lets it grow, cuts branches off,
+//! and links them again some commits later. So garbage becomes live again, also while a pack runs.
 
 use super::plans::{LAST_HOLDER, PlanPrerequisite};
 use super::{Client, value_of};

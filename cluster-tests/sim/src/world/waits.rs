@@ -2,7 +2,8 @@
 //!
 //! The nodes and proxies say for whom they keep a client waiting. The checker follows those names, and compares them
 //! with what the clients really do. A chain must end at an open transaction, a transfer, a job or an election, and must
-//! not close. A client that has died neither waits nor is waited for. Waits for disk space are checked for all clients of `crowded`.
+//! not close. A client that has died neither waits nor is waited for. Waits for disk space are checked for all
+//! clients of `crowded`.
 //!
 //! Any of that may be wrong for as long as a transfer takes, since the news travels behind one.
 

@@ -41,7 +41,7 @@ fn start_on_recommended_disks(setup: &mut Setup) -> &mut Scenario {
     cluster
 }
 
-/// The first slave to build restarts in `phase`. Afterwards its disk has less room than it would need for a second file.
+/// The first slave to build restarts in `phase`. Afterwards its disk has no room for a second file.
 fn restart_builder(cluster: &mut Scenario, phase: &'static str, meanwhile: fn(&mut Scenario)) {
     let master = cluster.master();
     let builder = cluster.nodes_except(&[master])[0];

@@ -15,7 +15,8 @@ fn require_reason(cluster: &mut Scenario, words: &str) {
 }
 
 scenario!(
-    /// Without clients, the mark and two rounds of builds move 12 MiB, and take a minute. They write twice as fast as it may.
+    /// Without clients, the mark and two rounds of builds move 12 MiB, and take a minute. Clients write at twice
+    /// its rate.
     #[seeds(1, may_miss = 0, thorough)]
     fn a_low_rate_does_not_multiply_the_work(setup: &mut Setup) {
         let cluster = setup.with_disks_of_mib(4096).start_voters(3);

@@ -1,8 +1,8 @@
 //! Lets sessions share their requests for the committed position, in *rounds*.
 //!
 //! A command may only use the answer to a request that was sent after the command arrived. So commands that arrive
-//! during a round wait for the next one. A node has one round at a time. A proxy that is far from the nodes has several,
-//! so that no command waits for two.
+//! during a round wait for the next one. A node has one round at a time. A proxy that is far from the nodes has
+//! several, so that no command waits for two.
 
 use std::collections::BTreeMap;
 

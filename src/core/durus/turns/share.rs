@@ -72,7 +72,7 @@ impl TurnShare {
             || mutant!(TurnsUnlimited)
     }
 
-    /// Records the answer to a request for an attempt turn. A claim outlasts the short turns with which a client begins.
+    /// Records the answer to a request for an attempt turn. A claim outlasts its client's first, short turns.
     pub fn on_answered(&mut self, starver: Starver, is_declined: bool, now: Now) {
         let may_claim = is_declined && self.claimant_before(starver).is_none();
         if (may_claim || self.claimant() == Some(starver.session)) && !mutant!(ShareToFirstComer) {
