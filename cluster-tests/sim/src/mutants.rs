@@ -30,7 +30,7 @@ pub fn named(name: &str) -> Option<Mutant> {
 /// What runs with and without a mutant.
 #[derive(Debug)]
 enum Trial {
-    RandomFaults(Options),
+    RandomFaults(Box<Options>),
     Story(Story),
     /// The crashes of the disk operation with this name. They depend on no seed.
     Crashes(&'static str),
@@ -105,7 +105,7 @@ pub fn hunt(mutant: Mutant, story: Option<Story>, seeds: &mut dyn Iterator<Item 
     let trial = match (story, circumstances::operation_for(mutant)) {
         (Some(story), _) => Trial::Story(story),
         (None, Some(name)) => Trial::Crashes(name),
-        (None, None) => Trial::RandomFaults(options_for(mutant)),
+        (None, None) => Trial::RandomFaults(Box::new(options_for(mutant))),
     };
     let began = Instant::now();
     let mut verdict =
