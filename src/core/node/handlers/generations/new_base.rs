@@ -135,10 +135,10 @@ impl NewBase {
     /// Starts to verify a base that an earlier process has finished. Its later transactions are re-chained again, since
     /// they may not be durable.
     pub fn start_reopen(finished: FinishedFile, cx: &mut Context) -> NewBase {
-        let FinishedFile { name, file, base_end } = finished;
+        let (name, base_end) = (finished.name().to_owned(), finished.base_end());
         slog::info!(cx.log, "verifying the base that this node has finished before its restart"; "file" => &name);
         cx.file.close_old_shelves_if(|old| old == name);
-        let work = Job::Build(BuildBaseJob::reopen(name.clone(), file, base_end));
+        let work = Job::Build(BuildBaseJob::reopen(name.clone(), finished.into_file(), base_end));
         let job = jobs::start_job(GenerationJob::NewBase, work, cx);
         NewBase { stage: NewBaseStage::Reopening { job, name } }
     }

@@ -260,7 +260,7 @@ impl Rebase {
         });
         let Some((record, finished)) = found else { return false };
         shared.stats.record_rebase_start(RebaseMethod::Local, record.number, cx.now);
-        shared.stats.set_progress("verify", 0, finished.base_end, cx.now);
+        shared.stats.set_progress("verify", 0, finished.base_end(), cx.now);
         self.stage
             .enter(RebaseStage::Building { base: NewBase::start_reopen(finished, cx), record });
         cx.request_heartbeat();

@@ -38,10 +38,24 @@ pub struct Leftovers {
 
 /// A base that an earlier process has finished.
 pub struct FinishedFile {
-    pub name: String,
-    pub file: Arc<dyn DiskFile>,
+    name: String,
+    file: Arc<dyn DiskFile>,
     /// The transactions after this offset are all in the node's own file.
-    pub base_end: u64,
+    base_end: u64,
+}
+
+impl FinishedFile {
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    pub fn base_end(&self) -> u64 {
+        self.base_end
+    }
+
+    pub fn into_file(self) -> Arc<dyn DiskFile> {
+        self.file
+    }
 }
 
 /// Whether the replicated state has all that was decided before this process started. The start begins with an older
