@@ -28,6 +28,7 @@ mod support;
 mod tls;
 mod upkeep;
 mod versions;
+mod write_floor;
 
 use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser};
@@ -36,7 +37,7 @@ use support::Options;
 /// A name, what the bench measures, its parts, and its function.
 type Bench = (&'static str, &'static str, &'static [&'static str], fn(&Options));
 
-const BENCHES: [Bench; 26] = [
+const BENCHES: [Bench; 27] = [
     ("application", "what a Python application feels", application::PARTS, application::run),
     ("archive", "a restore from a distant S3", &[], archive::run),
     ("backup", "a backup, beside cp, sync and sha1sum", &[], backup::run),
@@ -68,6 +69,7 @@ const BENCHES: [Bench; 26] = [
         upkeep::run,
     ),
     ("versions", "this build beside the one in --old", &[], versions::run),
+    ("write_floor", "one client's write, as a multiple of its floor", &[], write_floor::run),
 ];
 
 fn main() {

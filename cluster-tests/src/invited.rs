@@ -28,7 +28,11 @@ pub struct InvitedCluster {
 
 impl InvitedCluster {
     pub fn start() -> InvitedCluster {
-        let mut cluster = InvitedCluster::single(&packmaster(), None);
+        InvitedCluster::start_with(&packmaster())
+    }
+
+    pub fn start_with(program: &Path) -> InvitedCluster {
+        let mut cluster = InvitedCluster::single(program, None);
         (1..3).for_each(|node| cluster.join(node));
         cluster
     }

@@ -6,6 +6,7 @@
 //! faster, for example by not sleeping, which saves the wake-ups. So this is no lower bound, but shows about how much
 //! can be gained.
 
+pub mod one_client;
 pub mod replicated;
 
 use std::collections::HashMap;
@@ -27,6 +28,17 @@ pub fn start() -> SocketAddr {
     let address = listener.local_addr().expect("its address");
     thread::spawn(move || serve(&listener));
     address
+}
+
+/// The two ends of a TCP connection on loopback, which send at once.
+fn connected_pair() -> (TcpStream, TcpStream) {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("listen on a port");
+    let one = TcpStream::connect(listener.local_addr().expect("its address")).expect("connect");
+    let (other, _) = listener.accept().expect("accept");
+    for stream in [&one, &other] {
+        stream.set_nodelay(true).expect("set an option");
+    }
+    (one, other)
 }
 
 struct Client {

@@ -19,7 +19,7 @@ use rustix::buffer::spare_capacity;
 use rustix::event::epoll;
 use rustix::io::retry_on_intr;
 
-use super::{Client, READ_BYTES, answer};
+use super::{Client, READ_BYTES, answer, connected_pair};
 
 const NODES: usize = 3;
 const FIRST: usize = 0;
@@ -37,7 +37,10 @@ pub fn start(dir: &Path) -> Vec<SocketAddr> {
     let addresses = listeners.iter().map(|it| it.local_addr().expect("its address")).collect();
     let mut peers: Vec<HashMap<usize, TcpStream>> = (0..NODES).map(|_| HashMap::new()).collect();
     for follower in (0..NODES).filter(|nth| *nth != FIRST) {
-        let (one, other) = pair();
+        let (one, other) = connected_pair();
+        for stream in [&one, &other] {
+            stream.set_nonblocking(true).expect("set an option");
+        }
         peers[FIRST].insert(follower, one);
         peers[follower].insert(FIRST, other);
     }
@@ -46,17 +49,6 @@ pub fn start(dir: &Path) -> Vec<SocketAddr> {
         thread::spawn(move || Node::new(nth, listener, peers, file).serve());
     }
     addresses
-}
-
-fn pair() -> (TcpStream, TcpStream) {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("listen on a port");
-    let one = TcpStream::connect(listener.local_addr().expect("its address")).expect("connect");
-    let (other, _) = listener.accept().expect("accept");
-    for stream in [&one, &other] {
-        stream.set_nodelay(true).expect("set an option");
-        stream.set_nonblocking(true).expect("set an option");
-    }
-    (one, other)
 }
 
 /// The connection to another server.
