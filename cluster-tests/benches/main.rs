@@ -13,6 +13,7 @@ mod cost;
 mod failover;
 mod files;
 mod growth;
+mod large_file;
 mod membership;
 mod memory;
 mod own_archive;
@@ -37,7 +38,7 @@ use support::Options;
 /// A name, what the bench measures, its parts, and its function.
 type Bench = (&'static str, &'static str, &'static [&'static str], fn(&Options));
 
-const BENCHES: [Bench; 27] = [
+const BENCHES: [Bench; 28] = [
     ("application", "what a Python application feels", application::PARTS, application::run),
     ("archive", "a restore from a distant S3", &[], archive::run),
     ("backup", "a backup, beside cp, sync and sha1sum", &[], backup::run),
@@ -50,6 +51,12 @@ const BENCHES: [Bench; 27] = [
     ("failover", "the pause when mastership moves, beside etcd", failover::PARTS, failover::run),
     ("files", "the tools on files, beside the usual commands", &[], files::run),
     ("growth", "starts and packs of a small and a large file", &[], growth::run),
+    (
+        "large_file",
+        "import, join, pack, rebase and backup of 20 million objects",
+        &[],
+        large_file::run,
+    ),
     ("membership", "nodes that come back or join", &[], membership::run),
     ("memory", "the memory that a large commit takes", &[], memory::run),
     ("own_archive", "a cluster's archive and its restore", own_archive::PARTS, own_archive::run),

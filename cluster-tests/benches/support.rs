@@ -1,6 +1,7 @@
 //! What several benches share.
 
 pub mod beside;
+pub mod committing;
 pub mod driver;
 pub mod etcd;
 pub mod floor;

@@ -8,18 +8,16 @@
 //! The part `stalls` has a file of 1 GiB, and gives each node a tmpfs of its own, so it needs root. It shows what
 //! commits wait for besides a disk that they share with the bulk work.
 
-use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::{self, sleep};
-use std::time::{Duration, Instant};
+use std::thread::sleep;
+use std::time::Duration;
 use std::{array, fs};
 
-use cluster_tests::client::{Client, Committed, Loaded};
 use cluster_tests::disks::SmallDisk;
 use cluster_tests::invited::InvitedCluster;
 use cluster_tests::stock;
 
+use crate::support::committing::{seconds, settle, while_committing};
 use crate::support::{Options, etcd, large};
 
 pub const PARTS: &[&str] = &["packs", "stalls", "idle"];
@@ -52,8 +50,6 @@ const IDLE_ROWS: [&str; 7] = [
     "etcd with an election timeout of 100 ms, %",
     "  its traffic",
 ];
-/// After this time, a node has saved its index.
-const SETTLE: Duration = Duration::from_secs(2);
 /// After this time, the quick detection of failures is at work.
 const CALM: Duration = Duration::from_secs(11);
 const PACK: &str = "pack --wait --timeout 20m";
@@ -76,8 +72,7 @@ pub fn run(options: &Options) {
         let [[etcd_percent, etcd_traffic], [tuned_percent, tuned_traffic]] =
             etcd::TIMINGS.map(|(_, flags)| etcd::while_idle(flags, cost));
         large::compare(options, IDLE_ROWS, rounds, |program, _| {
-            let mut cluster = InvitedCluster::single(program, None);
-            (1..3).for_each(|node| cluster.join(node));
+            let cluster = InvitedCluster::start_with(program);
             let [percent, traffic] = cost(&cluster.node_pids());
             [
                 percent,
@@ -104,7 +99,7 @@ fn packs(program: &Path, first_build: &Path, file: &Path) -> [f64; 10] {
     let one = pack(&InvitedCluster::single(program, Some(file)));
     let mut cluster = InvitedCluster::single(program, Some(file));
     let [(join, first_ms), (_, second_ms)] =
-        [1, 2].map(|node| beside_commits(cluster.proxy, || cluster.join(node)));
+        [1, 2].map(|node| while_committing(cluster.proxy, || cluster.join(node)));
     let three = pack(&cluster);
     let [(rebase, rebase_ms), (_, apart_ms)] = [None, Some(apart.path())].map(|parent| {
         cluster.kill(2);
@@ -112,7 +107,7 @@ fn packs(program: &Path, first_build: &Path, file: &Path) -> [f64; 10] {
         pack(&cluster);
         // The other nodes remove an old file first.
         settle();
-        beside_commits(cluster.proxy, || cluster.start_node(2, "join"))
+        while_committing(cluster.proxy, || cluster.start_node(2, "join"))
     });
     [
         offline,
@@ -139,47 +134,11 @@ fn stalls(program: &Path, file: &Path) -> [f64; 6] {
     // Each node then removes its old file.
     cluster.ctl("config set keep.bytes 1");
     let [(join, first_ms), (_, second_ms)] =
-        [1, 2].map(|node| beside_commits(cluster.proxy, || cluster.join(node)));
+        [1, 2].map(|node| while_committing(cluster.proxy, || cluster.join(node)));
     cluster.kill(2);
-    let (pack, pack_ms) = beside_commits(cluster.proxy, || drop(cluster.ctl(PACK)));
-    let (rebase, rebase_ms) = beside_commits(cluster.proxy, || cluster.start_node(2, "join"));
+    let (pack, pack_ms) = while_committing(cluster.proxy, || drop(cluster.ctl(PACK)));
+    let (rebase, rebase_ms) = while_committing(cluster.proxy, || cluster.start_node(2, "join"));
     [join, pack, rebase, first_ms.max(second_ms), pack_ms, rebase_ms]
-}
-
-fn settle() {
-    rustix::fs::sync();
-    sleep(SETTLE);
-}
-
-fn seconds(work: impl FnOnce()) -> f64 {
-    let began = Instant::now();
-    work();
-    began.elapsed().as_secs_f64()
-}
-
-/// Returns the seconds of the work, and the milliseconds of the longest commit meanwhile or just after it.
-fn beside_commits(proxy: SocketAddr, work: impl FnOnce()) -> (f64, f64) {
-    let mut client = Client::connect(proxy).expect("connect");
-    let Ok(Loaded::Record(root)) = client.load(0) else { panic!("there is no root") };
-    let mut commit =
-        move || assert!(matches!(client.commit(&[(0, root.clone())]), Ok(Committed::Yes)));
-    commit();
-    settle();
-    static IS_WORKING: AtomicBool = AtomicBool::new(false);
-    IS_WORKING.store(true, Ordering::Relaxed);
-    let writer = thread::spawn(move || {
-        let mut longest: f64 = 0.0;
-        while IS_WORKING.load(Ordering::Relaxed) {
-            longest = longest.max(seconds(&mut commit));
-            sleep(Duration::from_millis(10));
-        }
-        longest * 1e3
-    });
-    let took = seconds(work);
-    // After a rebase, the node removes an old file.
-    sleep(SETTLE);
-    IS_WORKING.store(false, Ordering::Relaxed);
-    (took, writer.join().expect("the client sees no error"))
 }
 
 /// The mean percentage of a processor that these processes take, and the KiB a second on loopback.
