@@ -68,9 +68,16 @@ impl Line {
         text
     }
 
-    /// The level and the message with its fields, for a person at a terminal.
+    /// The level and the message with its fields, for a person at a terminal. The field `why` comes last and has no
+    /// quotes, because it may end in a command that the person pastes.
     pub(super) fn brief_text(&self) -> String {
-        escaped(&format!("{}: {}", self.level, self.message_with_fields()), &[]).into_owned()
+        let mut rest = self.clone();
+        let why = match rest.fields.remove("why") {
+            Some(Value::String(why)) => format!(": {why}"),
+            Some(other) => format!(": {other}"),
+            None => String::new(),
+        };
+        escaped(&format!("{}: {}{why}", self.level, rest.message_with_fields()), &[]).into_owned()
     }
 
     pub(super) fn needs_escaping(&self) -> bool {
@@ -135,8 +142,20 @@ mod tests {
     }
 
     #[test]
+    fn advice_can_be_pasted_from_a_terminal() {
+        let fields = serde_json::json!({ "why": r#"run: cp 'a "b"' c"#, "worker": "disk 1" });
+        let fields = fields.as_object().unwrap().clone();
+        let line =
+            Line { level: "error".into(), msg: "cannot start".into(), fields, ..Line::default() };
+        assert_eq!(line.brief_text(), r#"error: cannot start worker="disk 1": run: cp 'a "b"' c"#);
+    }
+
+    #[test]
     fn a_client_cannot_write_to_the_terminal() {
         let line = Line { msg: "a\x1b[2J\nb".into(), ..Line::default() };
         assert!(line.to_string().ends_with(r"a\u001b[2J\u000ab"), "{line}");
+        let line =
+            Line { fields: Map::from_iter([("why".into(), line.msg.into())]), ..Line::default() };
+        assert!(line.brief_text().ends_with(r"a\u001b[2J\u000ab"), "{line}");
     }
 }
