@@ -120,14 +120,16 @@ fn render_event_list(events: &[Event], wall_us: u64) -> Markup {
     html! {
         ol {
             @for event in events.iter().rev() {
-                @let age = wall_us.saturating_sub(event.began_us) / 1_000_000;
+                // The title of an event that has ended names its result.
+                @let time_us = event.ended_us.unwrap_or(event.began_us);
+                @let age = wall_us.saturating_sub(time_us) / 1_000_000;
                 li.(event.kind) {
                     span.number { span.unseen { "decision " } (event.decision_number) }
                     div {
                         p.title {
                             b { (event.title) }
                             span.note {
-                                @if age < 7200 { (clock(event.began_us)) } @else { (format_duration(age)) " ago" }
+                                @if age < 7200 { (clock(time_us)) } @else { (format_duration(age)) " ago" }
                             }
                         }
                         p.note { (event.cause) }
@@ -144,6 +146,24 @@ mod tests {
     use packmaster_proto::control::{self, ControlState};
 
     use super::*;
+
+    #[test]
+    fn an_event_shows_the_time_of_its_result() {
+        let shown = |ended_us| {
+            let (title, cause) = Default::default();
+            let pack = Event {
+                decision_number: 1,
+                kind: "pack",
+                began_us: 1_000_000,
+                ended_us,
+                title,
+                cause,
+            };
+            render_event_list(&[pack], 100_000_000).into_string()
+        };
+        assert!(shown(Some(90_000_000)).contains("00:01:30"));
+        assert!(shown(None).contains("00:00:01"));
+    }
 
     #[test]
     fn a_restore_is_not_shown_as_an_election() {
