@@ -49,8 +49,9 @@ pub fn add_hash_chain(file: &Path, cut_torn: bool) -> Result<()> {
     );
     if tip.seq != Seq(0) {
         errln!(
-            "From seq {} on, the file's history differs from that of its old cluster: use the file only to create a \
-             new cluster.",
+            "From seq {} on, the file's history differs from that of its old cluster. You can create a new cluster \
+             from the file, or restore it with `packmaster ctl restore --from FILE`. Do not put it into the data \
+             directory of a cluster's member.",
             tip.seq
         );
     }
