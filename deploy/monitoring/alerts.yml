@@ -282,7 +282,7 @@ groups:
           runbook_url: "{{ $externalLabels.runbooks }}/guides/trouble.md#packmasterclusterarchiveunverified"
       - alert: PackmasterBackupOld
         # problems: backup_old
-        # Remove `unless` if you make regular backups beside an archive.
+        # Remove `unless` if you make regular backups in addition to an archive.
         expr: |
           min by (job) (packmaster_backup_age_seconds) > 2 * 86400
             unless max by (job) (packmaster_archive_interval_seconds)

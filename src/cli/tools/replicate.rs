@@ -58,7 +58,7 @@ const GIVEN_NODES_WAIT_MAX: Duration = Duration::from_secs(20);
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-The replica is a Durus file like its source. The small file REPLICA.replica beside it records its position and the \
+The replica is a Durus file like its source. The small file REPLICA.replica records its position and the \
 hash that
 the next run compares. While a new replica is being written, it is called REPLICA.part.
 
@@ -92,7 +92,7 @@ pub struct Args {
     #[arg(long)]
     follow: bool,
     /// Copy the source even if it is not proved to be the same database, or was rolled back; the old replica is kept
-    /// beside the new one, and the archive starts a new timeline
+    /// under another name, and the archive starts a new timeline
     #[arg(long)]
     rebase: bool,
     /// If no majority of the nodes answers, copy the data of one node, although it may be out of date
@@ -180,7 +180,7 @@ pub fn run(mut args: Args) -> ExitCode {
     }
     let output = args.output;
     let next =
-        advise_rebase("To copy the source anyway, and keep the current replica beside the new one");
+        advise_rebase("To copy the source anyway, and keep the current replica under another name");
     let unchanged = format!("{} was not changed. {next}", args.dest.display());
     let ended = replicate(args);
     let Err(failure) = ended else { return ExitCode::SUCCESS };

@@ -184,7 +184,7 @@ impl Survivors {
         let runs = |node: &Survivor| node.files_if_stopped().is_none();
         match self.survivors.iter().find(|node| runs(node)) {
             Some(node) if self.has_quorums_among(runs) => Err(RescueRefusal(format!(
-                "the running nodes are a majority, and could elect their own master beside the new cluster. See \
+                "the running nodes are a majority, and could elect their own master while the new cluster runs. See \
                  `packmaster ctl status --node {}`. To abandon those nodes anyway, stop them first",
                 node.location
             ))),

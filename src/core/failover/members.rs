@@ -328,7 +328,8 @@ fn check_vote_not_needed(view: &ControllerView<'_>, id: NodeId) -> Result<(), Ob
         other == master
             || beats.is_some_and(|(beat, of_master)| eligible::keeps_up(other, beat, of_master))
     };
-    // The others need not do more than this voter does, or none of several stragglers could ever leave.
+    // A voter that lags may leave even if other voters lag too. If it had to wait for them, each of several lagging
+    // voters would wait for the others.
     if keeps_up(id)
         && is_needed_among(id, &voters, may_shrink, keeps_up)
         && !mutant!(VoterLeavesStragglers)

@@ -27,7 +27,7 @@ Example, instead of `durus -s --file /srv/site.durus --port 2972`:
   packmaster config single --file /srv/site.durus --port 2972 >packmaster.toml
   packmaster node --config packmaster.toml
 
-The first start copies the file into --data. The original is never changed. A marker file beside it, FILE.imported-*,
+The first start copies the file into --data. The original is never changed. A marker file next to it, FILE.imported-*,
 keeps the node from copying it again if --data is missing later.";
 
 #[derive(Debug, clap::Args)]

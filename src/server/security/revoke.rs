@@ -173,7 +173,7 @@ impl Authority {
         };
         Err(SecurityError::Name(format!(
             "this certificate was issued by {issuer}, so the CA in {} cannot revoke it: add the revocation list of \
-             the issuer to {CRL_FILE_NAME} beside the nodes' ca.pem",
+             the issuer to {CRL_FILE_NAME} next to the nodes' ca.pem",
             self.directory.display()
         )))
     }

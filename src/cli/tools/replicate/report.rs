@@ -72,8 +72,8 @@ pub(super) fn print_round(
 
 fn print_round_warnings(args: &Args, report: &Report) {
     if report.way == UpdateMethod::Ahead && !args.allow_stale {
-        let why = "if the source was rolled back on purpose, copy it again, and keep the current replica beside the \
-            new one";
+        let why = "if the source was rolled back on purpose, copy it again, and keep the current replica under \
+            another name";
         errln!("{}", super::advise_rebase(why));
     }
     if report.unfinished > 0 && !args.follow {

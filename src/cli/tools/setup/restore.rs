@@ -152,7 +152,7 @@ impl<'a> UnfinishedRestore<'a> {
             file.display()
         );
         let marker = File::create(&path)
-            .with_context(|| format!("cannot write beside {}", file.display()))?;
+            .with_context(|| format!("cannot write in the directory of {}", file.display()))?;
         let is_taken = matches!(marker.try_lock(), Err(TryLockError::WouldBlock));
         ensure!(!is_taken, "another command is restoring {}", file.display());
         if has_file {

@@ -50,7 +50,7 @@ const FALLBACK_PORT_COUNT: u16 = 20;
     // `durus -s` takes abbreviated options, and these would have become ambiguous.
     mut_arg("address", |address| address.alias("ad")),
     after_help = "\
-The first start imports the file into a directory beside it. The file itself no longer changes; `packmaster leave` \
+The first start imports the file into a directory next to it. The file itself no longer changes; `packmaster leave` \
 writes a current one. The same command starts the node again, and Ctrl-C stops it. Give --host, --port and the other \
 addresses at each start; the remaining options are saved in packmaster.toml in that directory.
 If the file does not exist, the database starts empty. No database is created if a marker file or a member of a \

@@ -294,7 +294,7 @@ fn describe_damaged_base(path: &Path, file: &Arc<dyn DiskFile>, base_len: u64) -
     let disk = CheckedDisk::new(Arc::new(PosixDisk::read_only(dir)));
     let Ok(Some(shelf)) = Shelf::open_with_bad_base(&disk, name) else {
         return Ok(format!(
-            "{packed}. The file {name}.crc, which a node keeps beside its data file, would locate the damage, but it \
+            "{packed}. The file {name}.crc, which a node keeps with its data file, would locate the damage, but it \
              is missing or too short"
         ));
     };

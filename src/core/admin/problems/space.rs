@@ -158,8 +158,8 @@ pub(super) fn find_outdated_files_in_the_way(facts: &Facts<'_>) -> Vec<Finding> 
     let finding = |(member, beat): (&Member, &Beat)| {
         beat.pack_space.filter(|space| space.keeps_outdated_file)?;
         let text = format!(
-            "{} has no space for the packed file beside its outdated one. It does not remove that file, which may have \
-             transactions that no other node has.",
+            "{} has no space for both the packed file and its outdated file. It does not remove the outdated file, \
+             which may have transactions that no other node has.",
             member.name
         );
         let at = NodeLocation::new(facts.view, member);

@@ -82,8 +82,9 @@ impl ImportMarkerFile {
         let [usual, spare] = &self.marker_paths;
         let write = || self.write(usual).or_else(|error| self.write(spare).or(Err(error)));
         let written = if found == MarkMatch::Same { Ok(()) } else { write() };
-        let unmarked =
-            written.err().map(|error| format!("no marker file can be created beside it ({error})"));
+        let unmarked = written
+            .err()
+            .map(|error| format!("no marker file can be created next to it ({error})"));
         if !has_imported {
             if let Some(why) = unmarked {
                 warn!(log, "a start without the data directory would import the old file again: rename that file to \

@@ -191,7 +191,7 @@ fn silent_nodes_failure(silent_nodes: &[SilentNode]) -> Failure {
         let at = if name == address { String::new() } else { format!(" at {address}") };
         text += &format!("\n  {name}{at}: {why}");
     }
-    text += "\nThey may have a master, and a rescue would create a second cluster beside it. Fix the cause, and repeat \
+    text += "\nThey may have a master, and a rescue would create a second cluster. Fix the cause, and repeat \
         this command:\n  nodes with TLS need a user's valid certificate (--tls DIR or PACKMASTER_TLS); for nodes \
         without TLS, give none;\n  if you have no certificate, and `packmaster status` on their hosts shows no \
         master, stop them;\n  a node of another version needs the ctl of that version, and a node that is \
