@@ -27,6 +27,22 @@ fn the_advice_keeps_the_commits_of_the_node_and_of_stock_durus() {
 }
 
 #[test]
+fn the_advice_works_again_after_other_commits_of_the_same_length() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let node = hosts.serve();
+    hosts.type_in(0, &set("2972", "'node'"));
+    node.stop();
+    for value in ["'one'", "'two'"] {
+        hosts.type_in(0, &set("site.packmaster/current.durus", value));
+        let printed = hosts.refuses(0, SERVE, REFUSAL);
+        hosts.type_in(0, after(&printed, "so that the node can start: "));
+    }
+    assert_eq!(hosts.type_in(0, "ls site.packmaster.stock-* | wc -l"), "2");
+    let _node = hosts.serve();
+    assert_eq!(hosts.type_in(0, &get("2972")), "node");
+}
+
+#[test]
 fn the_file_of_a_member_is_not_adopted_and_the_advice_brings_it_back() {
     let Some(mut hosts) = Hosts::new() else { return };
     let [_first, _second, third] = hosts.three_nodes();
