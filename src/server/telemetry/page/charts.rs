@@ -215,7 +215,7 @@ impl<'a> TimeAxis<'a> {
                     self.x_fraction(next.began_us) - self.x_fraction(event.began_us) >= LABEL_DISTANCE_MIN);
                 @let half = 6 + 3 * event.decision_number.to_string().len();
                 g.(kind) {
-                    title { (clock(event.began_us)) " " (event.title) ": " (event.cause) }
+                    title { (clock(event.title_time_us())) " " (event.title) ": " (event.cause) }
                     rect x=(x) width=(width) y=(y - 3) height="6" {}
                     circle cx=(x) cy=(y) r="4" {}
                     @if has_room {

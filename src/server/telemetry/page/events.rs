@@ -24,6 +24,13 @@ pub struct Event {
     pub cause: String,
 }
 
+impl Event {
+    /// The time that belongs to the title, which names the result of an event that has ended.
+    pub(super) fn title_time_us(&self) -> u64 {
+        self.ended_us.unwrap_or(self.began_us)
+    }
+}
+
 /// The events in the history, oldest first.
 pub fn events_in_history(history: &History) -> Vec<Event> {
     let all = &history.decisions;
@@ -120,8 +127,7 @@ fn render_event_list(events: &[Event], wall_us: u64) -> Markup {
     html! {
         ol {
             @for event in events.iter().rev() {
-                // The title of an event that has ended names its result.
-                @let time_us = event.ended_us.unwrap_or(event.began_us);
+                @let time_us = event.title_time_us();
                 @let age = wall_us.saturating_sub(time_us) / 1_000_000;
                 li.(event.kind) {
                     span.number { span.unseen { "decision " } (event.decision_number) }
