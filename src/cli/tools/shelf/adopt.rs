@@ -43,8 +43,8 @@ pub fn add_hash_chain(file: &Path, cut_torn: bool) -> Result<()> {
     };
     let Adopted { generation, tip, base_objects, plain_transactions } = adopted;
     outln!(
-        "{name}: adopted as generation {generation}: base hash {}, {base_objects} objects in the base and \
-         {plain_transactions} transactions of stock Durus below it",
+        "{name}: adopted as generation {generation}: base hash {}. Objects from its last pack: {base_objects}. \
+         Later transactions of stock Durus: {plain_transactions}.",
         tip.chain
     );
     if tip.seq != Seq(0) {
