@@ -14,7 +14,6 @@ with Playground(2972) as play:
     sleep(25)
     play.launch(master)
     sleep(70)
-    play.type('ctl config set pack.rate 1MB')
     play.type('ctl config set pack.garbage_share 30')
     sleep(90)
     with Browser() as browser:
