@@ -1,4 +1,4 @@
-//! The life of a cluster of `serve` and `join` with a file of over 4 GiB. It needs about 35 GB of disk.
+//! The life of a cluster of `serve` and `join` with a file of over 4 GiB. It needs about 45 GB of disk.
 //! Options: `--objects`.
 //!
 //! The first node imports the file, two nodes join, and a backup is made. All three pack the file, half of which is
