@@ -126,6 +126,7 @@ impl Marker {
             path.exists()
                 && (file.is_some()
                     || source.is_some()
+                    || has_exited_next_to(path, data)
                     || former().is_some_and(|former| former.path() == data))
         };
         let carried =
@@ -139,6 +140,14 @@ impl Marker {
             (None, None) => Marked::Own(data.to_owned()),
         }
     }
+}
+
+/// Whether `directory` had the path `former` when its node exited. The marker of an exit is written only next to the
+/// directory, and named after it.
+fn has_exited_next_to(directory: &Path, former: &Path) -> bool {
+    directory.file_name() == former.file_name()
+        && markers_in(parent(directory))
+            .any(|marker| marker.kind == MarkerKind::Exited && marker.data == former)
 }
 
 pub(crate) fn markers_in(directory: &Path) -> impl Iterator<Item = Marker> + use<> {

@@ -46,6 +46,16 @@ struct RandomHost {
 }
 
 impl RandomHost {
+    fn new(hosts: Hosts, has_file_to_import: bool) -> RandomHost {
+        hosts.type_in(0, "mkdir -p site0 run/packmaster");
+        if has_file_to_import {
+            hosts.type_in(0, &set("site0/shop.durus", "'stock'"));
+        }
+        let first =
+            Site { directory: "site0".into(), port: 2972, node: None, is_in_container: false };
+        RandomHost { sites: vec![first], hosts }
+    }
+
     fn possible_steps(&self, index: usize) -> Vec<Step> {
         let mut steps = match (&self.sites[index].node, index) {
             (Some(_), _) => vec![Step::Stop],
@@ -173,19 +183,7 @@ fn run(seed: u64, step_count: usize) {
 
 fn run_on(hosts: Hosts, seed: u64, step_count: usize) -> Hosts {
     println!("seed {seed}");
-    hosts.type_in(0, "mkdir -p site0 run/packmaster");
-    if seed % 2 == 1 {
-        hosts.type_in(0, &set("site0/shop.durus", "'stock'"));
-    }
-    let mut host = RandomHost {
-        sites: vec![Site {
-            directory: "site0".into(),
-            port: 2972,
-            node: None,
-            is_in_container: false,
-        }],
-        hosts,
-    };
+    let mut host = RandomHost::new(hosts, seed % 2 == 1);
     host.take(Step::StartAsService, 0);
     let mut rng = Rng::new(seed);
     for _ in 0..step_count {
@@ -206,6 +204,19 @@ fn commands_stay_with_their_site_that_was_imported() {
 #[test]
 fn commands_stay_with_their_site_that_began_empty() {
     run(2, 12);
+}
+
+/// Such a site has a marker for each of its former paths, and none of them names a lost directory.
+#[test]
+fn commands_find_a_moved_site_that_has_run_under_two_paths() {
+    use Step::{Copy, Move, Start, StartInContainer, Stop};
+    let Some(hosts) = Hosts::new() else { return };
+    let mut host = RandomHost::new(hosts, false);
+    [Start, Copy].into_iter().for_each(|step| host.take(step, 0));
+    for step in [Start, Stop, StartInContainer, Stop, Move, Start, Stop] {
+        host.take(step, 1);
+    }
+    host.check_commands(&mut Rng::new(0));
 }
 
 #[test]
