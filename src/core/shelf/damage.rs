@@ -7,3 +7,4 @@ pub mod reconstruct;
 pub(super) mod repair;
 pub(super) mod suspect_blocks;
 pub mod truncated;
+pub(crate) mod unwritten;

@@ -5,9 +5,8 @@ use std::sync::Arc;
 use packmaster_proto::control::LostEnd;
 
 use super::{StartError, in_file, links};
-use crate::shelf::damage::reconstruct::find_single_bit_repair;
+use crate::shelf::damage::unwritten::has_unwritten_sector;
 use crate::shelf::{self, IncrementalSha1, OpenedShelf, Shelf, ShelfError};
-use crate::storage::block_repair::read_unchecked;
 use crate::storage::loss::{self, LossBound};
 use crate::storage::set_aside::{self, SetAsideFile, SetAsidePiece};
 use crate::storage::task::{CURRENT, FIRST, RECOVERING, generation_of};
@@ -18,9 +17,6 @@ use crate::types::{Epoch, Generation, Now, Seq, Tip};
 const BLANK: &str = "g00000001-blank.durus";
 /// The name of the blank file if `BLANK` itself is damaged.
 const SECOND_BLANK_FILE_NAME: &str = "g00000001-blank-again.durus";
-
-/// The smallest unit that a disk writes, in bytes.
-const SECTOR_BYTES: u64 = 512;
 
 /// Whether the link points to this file, and the file ends at its tip.
 pub(super) fn is_linked_and_unchanged(disk: &dyn Disk, shelf: &Shelf) -> Result<bool, StartError> {
@@ -197,6 +193,7 @@ fn find_damage_at_file_end(
 ) -> Result<Option<ShelfError>, StartError> {
     let tip = shelf.tip();
     let file = shelf.file();
+    // The note is up to a second behind, so damage after it may be in an acknowledged commit.
     if let Some(ShelfError::Corrupt { offset, why, .. }) = &found
         && !others
         && tip.offset >= noted
@@ -214,26 +211,6 @@ fn find_damage_at_file_end(
         return Ok(Some(ShelfError::Corrupt { name, offset: tip.offset, seq: tip.seq, why }));
     }
     Ok(found)
-}
-
-/// Whether an unfinished write explains the damage in the transaction after `tip`: its part of a sector reads as zeros.
-/// The sync marker is up to a second behind, so other damage may be in an acknowledged commit.
-fn has_unwritten_sector(file: &dyn DiskFile, tip: &Tip) -> Result<bool, DiskError> {
-    let len = shelf::read_be_u64_at(&read_unchecked(file, tip.offset, 8)?, 0).unwrap_or_default();
-    let end = file.len()?.min(len.saturating_add(tip.offset + 8));
-    // Zeros alone prove nothing: objects may contain zeros, and length fields begin with zeros.
-    let flipped = find_single_bit_repair(file, tip.offset, &tip.chain)?.map(|(at, _)| at);
-    let mut from = tip.offset;
-    while from < end {
-        let to = end.min((from / SECTOR_BYTES + 1) * SECTOR_BYTES);
-        let is_zeros =
-            read_unchecked(file, from, (to - from) as usize)?.iter().all(|byte| *byte == 0);
-        if is_zeros && flipped.is_none_or(|at| (from..to).contains(&at)) {
-            return Ok(true);
-        }
-        from = to;
-    }
-    Ok(false)
 }
 
 struct DamagedFileAtStart<'a> {
@@ -374,3 +351,6 @@ fn replace_with_blank_file(
     }
     Ok(shelf)
 }
+
+#[cfg(test)]
+mod tests;

@@ -15,14 +15,13 @@ use serde::{Deserialize, Serialize};
 
 use super::Scan;
 use crate::shelf::ShelfError;
+use crate::shelf::damage::unwritten::{SECTOR_BYTES, has_unwritten_sector};
 use crate::shelf::scan::reader::{READ_CHUNK_BYTES, Reader};
 use crate::shelf::transaction::{
     CHAIN_RECORD_LEN, PREAMBLE, RECORD_HEAD, SEAL_RECORD_LEN, parse_chain_record,
 };
 use crate::storage::{DiskError, DiskFile};
-
-/// The smallest unit that a disk writes, in bytes.
-pub(super) const SECTOR_BYTES: u64 = 512;
+use crate::types::Chain;
 
 /// An incomplete transaction at the end of a file: `len` bytes from `offset`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -74,7 +73,17 @@ impl Scan {
     pub(super) fn are_last_sectors_missing(&self, end: u64) -> Result<bool, DiskError> {
         let zeros = trailing_zeros(&self.file, self.offset, self.reader.end())?;
         let sector = zeros.next_multiple_of(SECTOR_BYTES);
-        Ok(sector < end && !contains_chain_record(&self.file, self.offset, sector)?)
+        if sector >= end || contains_chain_record(&self.file, self.offset, sector)? {
+            return Ok(false);
+        }
+        // So few zeros may be the end of a chain that was written.
+        let are_few = end - sector < Chain::LEN as u64;
+        match self.last_seal_and_tip {
+            Some((_, tip)) if are_few && tip.offset == self.offset => {
+                has_unwritten_sector(&*self.file, &tip)
+            }
+            _ => Ok(true),
+        }
     }
 
     /// Ends the scan. `torn` is the offset at which an incomplete last transaction begins, if there is one.

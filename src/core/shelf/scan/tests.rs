@@ -1,5 +1,6 @@
-use super::end::{SECTOR_BYTES, contains_chain_record};
+use super::end::contains_chain_record;
 use super::*;
+use crate::shelf::damage::unwritten::SECTOR_BYTES;
 use crate::shelf::testing::{append, commit, get, plain_file, plain_transaction, put};
 use crate::shelf::{Shelf, adopt, build};
 use crate::storage::Disk;
