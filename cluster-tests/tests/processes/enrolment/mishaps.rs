@@ -120,6 +120,15 @@ fn the_advice_starts_the_first_node_when_its_first_disk_is_back() {
 }
 
 #[test]
+fn a_node_on_a_new_disk_advises_to_start_the_members() {
+    under_clients(|site| {
+        cause(Mishap::NewDiskWaits, site, 2);
+        site.nodes = [None, None, None];
+        site.follow_advice(2);
+    });
+}
+
+#[test]
 fn a_replaced_disk_lists_nothing_from_its_old_state() {
     under_clients(|site| {
         cause(Mishap::ReplacedDiskReturns, site, 2);

@@ -92,6 +92,10 @@ impl Site {
                 Err(printed) if printed.contains(&invite) => {
                     return Ok(Some(Act::InviteAgain(asked)));
                 }
+                Err(printed) if printed.contains("Start the nodes at these addresses") => {
+                    let host = self.stopped_host_named_in(&printed).ok_or(printed)?;
+                    return Ok(Some(Act::Start { host, line: "packmaster join".into() }));
+                }
                 answer => answer?,
             };
             if is_all_well(&status) {
@@ -153,6 +157,12 @@ impl Site {
         }
         self.run_start_line(host, &line);
         wait::until_ok("the node's answer", || self.read_status(host));
+    }
+
+    fn stopped_host_named_in(&mut self, text: &str) -> Option<usize> {
+        let pids = self.pids();
+        let is_named = |host| text.contains(&format!("{}:", self.hosts.net.address(host)));
+        (0..APP).find(|host| pids[*host].is_none() && is_named(*host))
     }
 
     fn has_directory(&self, host: usize) -> bool {

@@ -245,7 +245,8 @@ fn explain_failures(
         failures.iter().map(|(address, why)| printable(&format!("{address}: {why}"))),
     );
     format!(
-        "no member answers ({}). Check that the addresses in `join` are up to date. {remedy}",
+        "no member answers ({}). Start the nodes at these addresses, or check that the addresses in `join` are up to \
+         date. {remedy}",
         causes.join("; ")
     )
 }
