@@ -1,4 +1,4 @@
-//! Says what a directory is. [`classify`] is the only function that decides that, and each command matches its result
+//! Says what a directory is. `classify` is the only function that decides that, and each command matches its result
 //! without a wildcard. `copy` and `twin` relate two directories to each other.
 
 use std::path::Path;

@@ -22,7 +22,7 @@ pub struct CatchUpStatus {
     pub slow_part: Option<SlowPart>,
 }
 
-/// The variants of [`CatchUp`], for JSON.
+/// The variants of `CatchUp`, for JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[allow(missing_docs, reason = "`CatchUp` describes them")]
