@@ -537,6 +537,7 @@ mutants! {
     StaleLinkFollowed: "a start uses the newest elected file that has been current", "packmaster 0.8.0";
     HeartbeatUnclamped: "the numbers of a heartbeat are limited where it arrives", "packmaster 0.8.0";
     WholeHistoryRepeated: "a disk that is not admitted is told only the newest history", "packmaster 0.8.0";
+    GoneMasterStillAsked: "a master that has long been silent gets no requests", "packmaster 0.8.0";
     StopOutlivesDisk: "a member that runs on another disk is not shown as stopped", "packmaster 0.8.0";
     // Packs that meet restarts and slow nodes.
     FinishedBaseBuiltAgain: "a restarted node uses the base that it has finished", "packmaster 0.8.0";

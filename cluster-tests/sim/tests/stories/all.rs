@@ -101,6 +101,7 @@ pub fn story_for(mutant: Mutant) -> Option<Story> {
         M::StaleLinkFollowed => leftovers::a_link_that_was_put_back_is_corrected,
         M::HeartbeatUnclamped => extreme_numbers::extreme_numbers_in_heartbeats_overflow_nothing,
         M::WholeHistoryRepeated => new_disks::a_disk_that_waits_for_its_admission_costs_little,
+        M::GoneMasterStillAsked => repeats::nothing_is_repeated_to_a_master_that_is_gone,
         M::StopOutlivesDisk => new_disks::a_new_disk_in_place_of_a_full_one_is_admitted,
         M::DamagedBaseRelisted | M::RepairedBaseUnlisted => {
             rot::a_damaged_base_is_listed_again_only_after_its_repair

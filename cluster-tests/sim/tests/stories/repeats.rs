@@ -11,6 +11,8 @@ use packmaster_sim::scenario::{MessageKind, Setup, millis, seconds};
 const SEVERAL_REPEATS: Duration = seconds(3);
 /// Makes a commit so large that a node asks about it before sending it again.
 const PADDING_BYTES: usize = 3000;
+/// Leaves a commit so small that it is repeated as a whole.
+const REPEATED_PADDING_BYTES: usize = 1000;
 
 scenario!(
     /// A majority has the commit, but with durability `all` the client gets its answer only when the voter is back.
@@ -54,6 +56,33 @@ scenario!(
         cluster.release_held();
         cluster.wait_for_client(client);
         cluster.commit(2);
+        cluster.wait_for_equal_files();
+    }
+);
+
+scenario!(
+    /// No election can replace that master, so a slave and a proxy keep the commits of clients that have left.
+    #[seeds(4, may_miss = 0)]
+    fn nothing_is_repeated_to_a_master_that_is_gone(setup: &mut Setup) {
+        const PROXY: usize = 3;
+        let cluster = setup.with_proxy().start_voters(3);
+        cluster.commit(6);
+        let [master, slave, absent] = cluster.master_and_slaves();
+        let clients = [slave, PROXY].map(|through| cluster.add_client(through));
+        cluster.prepare_commits(&clients.map(|client| (client, REPEATED_PADDING_BYTES)));
+        cluster.kill(absent);
+        cluster.kill(master);
+        clients.into_iter().for_each(|client| cluster.send_prepared_commit(client));
+        cluster.pass(seconds(1));
+        let are_sent =
+            clients.iter().all(|client| cluster.client(*client).awaits_commit().is_some());
+        cluster.expect("the commits are sent", are_sent);
+        clients.into_iter().for_each(|client| cluster.hang_up(client));
+        cluster.pass(SEVERAL_REPEATS);
+        cluster.require_rest();
+        cluster.bring_back(master);
+        cluster.bring_back(absent);
+        cluster.commit(3);
         cluster.wait_for_equal_files();
     }
 );

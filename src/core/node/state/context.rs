@@ -11,6 +11,7 @@ use slog::Logger;
 
 use crate::clock::ClusterClockEstimator;
 use crate::control::{Settings, State};
+use crate::delays::MASTER_GONE_MS;
 use crate::node::state::local_file::{AcknowledgedPosition, PendingDiskTasks};
 use crate::node::state::loss_signs::LossSigns;
 use crate::node::state::members::UnconfirmedMembership;
@@ -123,7 +124,18 @@ impl Context {
         if master == self.setup.id {
             self.pending_work.loopback_messages.push_back(LoopbackMessage::Request(request))
         } else {
-            self.send(master, Kind::ClientRequest(requests::encode_request(request)))
+            self.send_unless_gone(master, Kind::ClientRequest(requests::encode_request(request)))
+        }
+    }
+
+    /// Sends a request or a registration, which its origin repeats until it is answered. While no election can replace
+    /// a lost master, that would have no end. So nothing goes to a master that has long been silent.
+    pub(crate) fn send_unless_gone(&mut self, master: NodeId, request: Kind) {
+        let silent_ms =
+            self.peers.health().peer(master).map(|peer| self.now.since_ms(peer.last_heard));
+        let is_gone = master != self.setup.id && silent_ms.is_some_and(|ms| ms >= MASTER_GONE_MS);
+        if !is_gone || mutant!(GoneMasterStillAsked) {
+            self.send(master, request);
         }
     }
 

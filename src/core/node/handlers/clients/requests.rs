@@ -193,7 +193,7 @@ impl DurusClientHandler {
         if !self.master_requests.is_empty() {
             cx.peers.stall_detector_mut().on_request_to_master(cx.now);
         }
-        cx.send(master, Kind::Register(register));
+        cx.send_unless_gone(master, Kind::Register(register));
     }
 
     /// Handles the master's reply to a registration, which may revoke oids. The master takes requests from now on.

@@ -195,7 +195,7 @@ impl FollowingProxy {
             peers::followed_master(cx).filter(|(epoch, _)| epoch.0 == register.epoch)
         {
             cx.peers.stall_detector_mut().on_request_to_master(cx.now);
-            cx.send(master, peer_message::Kind::Register(register));
+            cx.send_unless_gone(master, peer_message::Kind::Register(register));
         }
         Ok(())
     }
