@@ -538,6 +538,8 @@ mutants! {
     HeartbeatUnclamped: "the numbers of a heartbeat are limited where it arrives", "packmaster 0.8.0";
     WholeHistoryRepeated: "a disk that is not admitted is told only the newest history", "packmaster 0.8.0";
     GoneMasterStillAsked: "a master that has long been silent gets no requests", "packmaster 0.8.0";
+    RestartForgetsGoal: "until a master is open, a node is current only if it has what the others have written",
+        "design";
     StopOutlivesDisk: "a member that runs on another disk is not shown as stopped", "packmaster 0.8.0";
     // Packs that meet restarts and slow nodes.
     FinishedBaseBuiltAgain: "a restarted node uses the base that it has finished", "packmaster 0.8.0";

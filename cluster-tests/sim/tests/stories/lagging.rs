@@ -1,6 +1,6 @@
 //! A slave that is in sync, and needs long to catch up.
 
-use packmaster_sim::scenario::{Setup, millis, seconds};
+use packmaster_sim::scenario::{Scenario, Setup, millis, seconds};
 
 const NODES: usize = 3;
 const PROXY: usize = NODES;
@@ -75,5 +75,40 @@ scenario!(
             }
         }
         cluster.end_import();
+    }
+);
+
+/// Restarts these nodes while node 0 is far behind. None of the started ones knows what is committed.
+fn restart_while_a_slave_lags(cluster: &mut Scenario, restarted: &[usize]) {
+    cluster.commit(3);
+    cluster.dismiss_clients();
+    cluster.limit_disk(0, 1);
+    cluster.start_import(cluster.master(), 900_000, 10);
+    cluster.pass(seconds(9));
+    cluster.dismiss_clients();
+    restarted.iter().for_each(|node| cluster.kill_for(*node, millis(300)));
+    for _ in 0..100 {
+        cluster.pass(millis(50));
+        let is_claimed = |asked| cluster.status_json(asked)["survives_failures"] == 1;
+        let is_hidden = cluster.says_ready(0) || (0..NODES).any(is_claimed);
+        cluster.require(!is_hidden, "violated ClaimKeepsItsTime: a restart hides a lag");
+    }
+    cluster.expect("the node still lags", !cluster.has_equal_files());
+    cluster.end_import();
+}
+
+scenario!(
+    #[seeds(4, may_miss = 0)]
+    fn a_restart_of_the_others_does_not_hide_a_lag(setup: &mut Setup) {
+        let cluster = setup.with_speeds().never_master(0).start_voters(NODES);
+        restart_while_a_slave_lags(cluster, &[1, 2]);
+    }
+);
+
+scenario!(
+    #[seeds(4, may_miss = 0)]
+    fn a_restart_of_all_nodes_does_not_hide_a_lag(setup: &mut Setup) {
+        let cluster = setup.with_speeds().never_master(0).start_voters(NODES);
+        restart_while_a_slave_lags(cluster, &[0, 1, 2]);
     }
 );

@@ -48,6 +48,11 @@ impl Goal {
             file_bytes: beat.file_bytes,
         }
     }
+
+    /// All that the sender of this heartbeat has written, whether it is committed or not.
+    pub fn of_written(beat: &Beat) -> Goal {
+        Goal { seq: beat.written_seq, ..Goal::of(beat) }
+    }
 }
 
 /// What only a node itself knows of its disk.
@@ -132,7 +137,7 @@ impl CatchUpMeter {
         let Some(durable) = &position.tip else { return };
         let is_comparable = |goal: &Goal| goal.generation == position.generation;
         let seen = goal.filter(is_comparable);
-        let own = Goal { seq: beat.written_seq, ..Goal::of(beat) };
+        let own = Goal::of_written(beat);
         let remembered = self.last_goal.filter(is_comparable).map(|goal| goal.max(own));
         let Some(goal) = seen.or(remembered) else { return };
         let is_known = self.goal_seen_at.is_some() || mutant!(StartedIsCurrent);

@@ -9,20 +9,28 @@ use crate::types::NodeId;
 
 /// What all nodes have to reach, by the file that has most of what is committed. None unless the master is
 /// heard in its epoch.
+///
+/// After a start, only an open master tells a node what is committed. Until there is one, all that is written counts.
 pub fn catch_up_goal(cx: &Context) -> Option<Goal> {
     let master = cx.control.mastership()?.master;
     // A node of another epoch may have a history that has ended.
     let is_in_epoch = |beat: &&Beat| beat.promised == cx.control.epoch().0 && beat.takes_part;
-    if master != cx.setup.id {
-        live_heartbeat(master, cx).filter(is_in_epoch)?;
-    }
+    let is_master_open = if master == cx.setup.id {
+        cx.control.is_open() && cx.control.master() == Some((master, cx.setup.boot))
+    } else {
+        live_heartbeat(master, cx).filter(is_in_epoch)?.open
+    };
+    let is_committed_known = is_master_open || mutant!(RestartForgetsGoal);
+    let goal_of = |beat: &Beat| {
+        if is_committed_known { Goal::of(beat) } else { Goal::of_written(beat) }
+    };
     let own = Goal {
-        seq: cx.file.committed().0,
+        seq: if is_committed_known { cx.file.committed().0 } else { cx.file.tip().seq.0 },
         generation: cx.file.durable_position().generation.0,
         file_bytes: cx.file.tip().offset,
     };
     let beats = cx.control.data_members().filter_map(|member| live_heartbeat(member.id, cx));
-    beats.filter(is_in_epoch).map(Goal::of).chain([own]).max()
+    beats.filter(is_in_epoch).map(goal_of).chain([own]).max()
 }
 
 /// Adds the measure to a heartbeat of a release before 0.9.0.
