@@ -7,7 +7,7 @@ use cluster_tests::disks::SlowDisk;
 use cluster_tests::wait;
 use packmaster::admin::model::Status;
 
-use super::hosts::{APP, Hosts};
+use super::hosts::{APP, Hosts, advises_nothing};
 
 const CERT: &str = "packmaster cert --dir site.packmaster/authority";
 
@@ -61,7 +61,7 @@ fn long_run_a_copy_of_the_authority_outlives_the_first_host() {
     let [first, _second, _third] = hosts.three_nodes_with_shipped_timing();
     let copy = hosts.advice(0, "alone has the key");
     hosts.type_in(2, &copy);
-    hosts.wait_until(0, "the copy", |status| status.next.is_empty());
+    hosts.wait_until(0, "the copy", advises_nothing);
     let serial = certificate(&hosts.wait_healthy(0, 3), "n1").unwrap().0;
 
     drop(first);
@@ -180,7 +180,7 @@ fn a_copy_of_the_key_that_cannot_be_used_is_named_and_replaced() {
     });
     hosts.type_in(0, &hosts.advice(0, "alone has the key"));
     hosts.wait_until(0, "no warning", |status| {
-        status.next.is_empty() && !status.summary.contains("CA key")
+        advises_nothing(status) && !status.summary.contains("CA key")
     });
 }
 

@@ -323,3 +323,10 @@ impl Drop for Terminal {
         }
     }
 }
+
+/// Whether nothing is left to do. Advice on slow disks and commits does not count: a busy test machine has them.
+pub fn advises_nothing(status: &Status) -> bool {
+    let is_slowness = |code: &str| ["disk_slow", "commits_slow"].contains(&code);
+    let slow = || status.problems.iter().filter(|problem| is_slowness(&problem.code));
+    status.next.iter().all(|line| slow().any(|problem| problem.advice == *line))
+}

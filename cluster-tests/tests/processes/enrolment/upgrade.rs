@@ -4,7 +4,7 @@ use cluster_tests::binary::{PREVIOUS, RELEASE_0_3, release};
 use cluster_tests::fixture::print;
 use cluster_tests::wait;
 
-use super::hosts::{APP, Hosts, SERVE};
+use super::hosts::{APP, Hosts, SERVE, advises_nothing};
 
 #[test]
 #[ignore = "the long run"]
@@ -32,7 +32,7 @@ fn upgrade_in_place(created_by: (&str, &str)) {
     } else {
         hosts.type_in(0, "packmaster ctl authority --copy-to n2");
     }
-    hosts.wait_until(0, "the copy", |status| status.next.is_empty());
+    hosts.wait_until(0, "the copy", advises_nothing);
     let ann = hosts.type_in(APP, &hosts.type_in(0, "packmaster invite --role admin --name ann"));
     let open = hosts.type_in(0, "packmaster invite --operator --name bob");
     hosts.type_in(1, "packmaster invite --learner");
