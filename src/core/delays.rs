@@ -159,8 +159,8 @@ pub(crate) const ANNOUNCEMENT_LASTS_MS: u64 = 3000;
 
 /// An unanswered request to the master is sent again after this long.
 pub const ASK_AGAIN_MS: u64 = 300;
-/// A master that has been silent for this long gets no requests until it is heard again. Longer than the stalls after
-/// which a master goes on, so that it then finds the requests that were sent meanwhile.
+/// A master that has been silent for this long gets no requests until it is heard again. During a shorter stall they
+/// are still sent, so the master can answer them as soon as it continues.
 pub(crate) const MASTER_GONE_MS: u64 = 10_000;
 /// After a master has opened, every living node registers its sessions within this time. Only then are oids of the
 /// previous master given out.

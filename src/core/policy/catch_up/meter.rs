@@ -32,7 +32,7 @@ const PACE_BYTES_MIN: u64 = 1 << 20;
 /// What a node has to reach.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Goal {
-    /// The newest transaction that clients may have been told of.
+    /// The newest transaction that clients may have been told of. While that is unknown, the newest written one.
     pub seq: u64,
     pub generation: u64,
     /// The length of a file of that generation which has the transaction.

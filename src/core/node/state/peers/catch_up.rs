@@ -10,7 +10,8 @@ use crate::types::NodeId;
 /// What all nodes have to reach, by the file that has most of what is committed. None unless the master is
 /// heard in its epoch.
 ///
-/// After a start, only an open master tells a node what is committed. Until there is one, all that is written counts.
+/// A restarted node does not know what is committed until the master is open. So while the master is not open, the goal
+/// is the longest history that any node has written.
 pub fn catch_up_goal(cx: &Context) -> Option<Goal> {
     let master = cx.control.mastership()?.master;
     // A node of another epoch may have a history that has ended.
