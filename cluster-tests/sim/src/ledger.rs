@@ -312,17 +312,6 @@ impl Ledger {
             if !fresh && from.is_none() {
                 continue;
             }
-            // A next file that is opened again drops its copies of what the current file has.
-            let current = view.current.filter(|current| *current != number);
-            let current = current.and_then(|current| view.files.get(&current));
-            let is_copy = |(seq, _, chain): &&(u64, usize, Hash)| {
-                let own = current.and_then(|current| self.txs.get(&current.at(*seq)?));
-                own.zip(self.txs.get(chain))
-                    .is_some_and(|(own, copy)| own.data_hash == copy.data_hash)
-            };
-            let old = view.files.get(&number).filter(|_| current.is_some());
-            let copies: BTreeSet<Hash> =
-                old.iter().flat_map(|file| &file.txs).filter(is_copy).map(|tx| tx.2).collect();
             let file = view.files.entry(number).or_default();
             let Some(inode) = disk_state.inode(number) else { continue };
             let before = file.txs.clone();
@@ -331,14 +320,24 @@ impl Ledger {
                 |seal: &Tx| known.get(&seal.chain).is_some_and(|tx| tx.data_hash == seal.data_hash);
             let found = read_on(file, inode.durable(), from.unwrap_or(0) as usize, is_known);
             file.len = inode.durable().len();
-            if before.iter().any(|tx| is_cut(file, tx)) {
+            let file = &view.files[&number];
+            let cut = Vec::from_iter(before.iter().filter(|tx| is_cut(file, tx)));
+            if !cut.is_empty() {
                 view.left.extend(before.last().map(|tx| tx.2));
             }
-            let is_lost = |tx: &&(u64, usize, Hash)| {
-                is_cut(file, tx) && !copies.contains(&tx.2) && !is_kept(&disk_state, &tx.2)
+            // A next file that is opened again drops its copies of what the current file has.
+            let current = view.current.filter(|current| *current != number);
+            let current = current.and_then(|current| view.files.get(&current));
+            let is_copy = |seq: u64, chain: &Hash| {
+                let own = current.and_then(|current| self.txs.get(&current.at(seq)?));
+                own.zip(self.txs.get(chain))
+                    .is_some_and(|(own, copy)| own.data_hash == copy.data_hash)
+            };
+            let is_lost = |(seq, _, chain): &&(u64, usize, Hash)| {
+                !is_copy(*seq, chain) && !is_kept(&disk_state, chain)
             };
             if view.fate == DiskCondition::Sound
-                && let Some((seq, ..)) = before.iter().find(is_lost)
+                && let Some((seq, ..)) = cut.into_iter().find(is_lost)
             {
                 panic!(
                     "violated NothingErased: node {} cut seq {seq} from its file, but no orphan has it",
