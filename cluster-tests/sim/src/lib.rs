@@ -70,6 +70,7 @@ impl Report {
     /// A readable failure report: the faults and elections, then the last lines of the trace, then the violation.
     pub fn story(&self, lines: usize) -> String {
         let violation = self.violation.as_deref().unwrap_or("no violation");
+        let lines = self.trace.last(lines).len();
         format!(
             "seed {}: main events\n{}\n\nthe last {lines} lines of the trace\n{}\n\nseed {}: {violation}",
             self.seed,
