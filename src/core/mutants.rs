@@ -540,6 +540,7 @@ mutants! {
     GoneMasterStillAsked: "a master that has long been silent gets no requests", "packmaster 0.8.0";
     RestartForgetsGoal: "until a master is open, a node is current only if it has what the others have written",
         "design";
+    PiecesProveDisk: "the pieces that arrive at a node say nothing about the rate of its disk", "design";
     StopOutlivesDisk: "a member that runs on another disk is not shown as stopped", "packmaster 0.8.0";
     // Packs that meet restarts and slow nodes.
     FinishedBaseBuiltAgain: "a restarted node uses the base that it has finished", "packmaster 0.8.0";

@@ -1,6 +1,8 @@
 //! A slave that is in sync, and needs long to catch up.
 
+use packmaster_sim::physics::mb;
 use packmaster_sim::scenario::{Scenario, Setup, millis, seconds};
+use packmaster_sim::switches::Part;
 
 const NODES: usize = 3;
 const PROXY: usize = NODES;
@@ -87,11 +89,16 @@ fn restart_while_a_slave_lags(cluster: &mut Scenario, restarted: &[usize]) {
     cluster.pass(seconds(9));
     cluster.dismiss_clients();
     restarted.iter().for_each(|node| cluster.kill_for(*node, millis(300)));
+    require_lag_is_shown(cluster, "violated ClaimKeepsItsTime: a restart hides a lag");
+}
+
+/// For 5 s, node 0 must not be ready, and no node may say that the cluster survives a failure.
+fn require_lag_is_shown(cluster: &mut Scenario, violation: &str) {
     for _ in 0..100 {
         cluster.pass(millis(50));
         let is_claimed = |asked| cluster.status_json(asked)["survives_failures"] == 1;
         let is_hidden = cluster.says_ready(0) || (0..NODES).any(is_claimed);
-        cluster.require(!is_hidden, "violated ClaimKeepsItsTime: a restart hides a lag");
+        cluster.require(!is_hidden, violation);
     }
     cluster.expect("the node still lags", !cluster.has_equal_files());
     cluster.end_import();
@@ -110,5 +117,25 @@ scenario!(
     fn a_restart_of_all_nodes_does_not_hide_a_lag(setup: &mut Setup) {
         let cluster = setup.with_speeds().never_master(0).start_voters(NODES);
         restart_while_a_slave_lags(cluster, &[0, 1, 2]);
+    }
+);
+
+scenario!(
+    /// The node returns and lacks one long transaction. Its link needs a second for that, and its disk 25 s.
+    #[seeds(4, may_miss = 0)]
+    fn a_fast_link_does_not_hide_a_slow_disk(setup: &mut Setup) {
+        let cluster = setup.with_speeds().never_master(0).start_voters(NODES);
+        cluster.commit(3);
+        cluster.dismiss_clients();
+        cluster.kill(0);
+        cluster.start_writer(cluster.master(), 200_000, 100_000);
+        let is_committed =
+            cluster.happens_within(seconds(60), |cluster| cluster.fewest_imported_commits() > 0);
+        cluster.expect("the long transaction is committed", is_committed);
+        cluster.dismiss_clients();
+        cluster.slow_down(0, Part::Downlink, mb(40));
+        cluster.limit_disk(0, 2);
+        cluster.bring_back(0);
+        require_lag_is_shown(cluster, "violated ClaimKeepsItsTime: a fast link hides a slow disk");
     }
 );

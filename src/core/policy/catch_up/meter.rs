@@ -96,6 +96,9 @@ enum Standing {
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Step {
     at: Now,
+    /// How much of the file is on the disk.
+    stored_bytes: u64,
+    /// The same, with the pieces of a long transaction that have arrived.
     done_bytes: u64,
     goal_bytes: u64,
 }
@@ -157,9 +160,10 @@ impl CatchUpMeter {
         self.disk_votes = (earlier_votes + vote).clamp(-SLOW_PART_VOTES, SLOW_PART_VOTES);
         // The pieces of a long transaction are progress only while the link sets the rate.
         let arrived_bytes = if waits_for_disk { 0 } else { beat.incoming_bytes };
-        let done_bytes =
-            disk.map_or(0, |disk| disk.stored_bytes).max(durable.offset) + arrived_bytes;
-        self.note_step(Step { at: now, done_bytes, goal_bytes: goal.file_bytes }, durable.offset);
+        let stored_bytes = disk.map_or(0, |disk| disk.stored_bytes).max(durable.offset);
+        let done_bytes = stored_bytes + arrived_bytes;
+        let step = Step { at: now, stored_bytes, done_bytes, goal_bytes: goal.file_bytes };
+        self.note_step(step, durable.offset);
 
         let gap_bytes = goal.file_bytes.saturating_sub(durable.offset);
         (self.observed_at, self.pace_ms) = (now, self.pace.needs_ms(gap_bytes));
@@ -237,17 +241,24 @@ impl CatchUpMeter {
         let step_bytes = step_bytes.filter(|_| stuck_ms >= BEHIND_FROM_MS).unwrap_or(u64::MAX);
         let least_ms = stuck_ms.max(scaled(gap_bytes, stuck_ms, step_bytes));
         if span_ms >= RATE_SPAN_MS_MIN {
-            let stored_bytes = last.done_bytes - first.done_bytes;
-            report.own_bytes_per_s = scaled(stored_bytes, 1000, span_ms);
+            let done_bytes = last.done_bytes - first.done_bytes;
+            report.own_bytes_per_s = scaled(done_bytes, 1000, span_ms);
             let grown_bytes = last.goal_bytes.saturating_sub(first.goal_bytes);
             report.clients_bytes_per_s = scaled(grown_bytes, 1000, span_ms);
-            report.needs_ms = scaled(gap_bytes, span_ms, stored_bytes).max(least_ms).max(1);
+            report.needs_ms = scaled(gap_bytes, span_ms, done_bytes).max(least_ms).max(1);
         } else if least_ms > CURRENT_MS_MAX {
             let grown_bytes = goal.file_bytes.saturating_sub(last.goal_bytes);
             report.clients_bytes_per_s = scaled(grown_bytes, 1000, stuck_ms);
             report.needs_ms = least_ms;
         }
         Some(report)
+    }
+
+    /// What the disk has stored in a second, between the oldest step and the newest.
+    fn disk_bytes_per_s(&self) -> u64 {
+        let Some((first, last)) = self.steps.front().zip(self.steps.back()) else { return 0 };
+        let stored_bytes = last.stored_bytes.saturating_sub(first.stored_bytes);
+        scaled(stored_bytes, 1000, last.at.since_ms(first.at).max(1))
     }
 
     fn next_standing(
@@ -260,7 +271,9 @@ impl CatchUpMeter {
             return Standing::Current;
         };
         // The pieces that have arrived still need the disk, which may be slower than the link.
-        let is_stored_soon = unstored_bytes <= scaled(own_bytes_per_s, CURRENT_AGAIN_MS_MAX, 1000);
+        let disk_bytes_per_s =
+            if mutant!(PiecesProveDisk) { own_bytes_per_s } else { self.disk_bytes_per_s() };
+        let is_stored_soon = unstored_bytes <= scaled(disk_bytes_per_s, CURRENT_AGAIN_MS_MAX, 1000);
         match self.standing {
             Standing::Current
                 if needs_ms > CURRENT_MS_MAX && self.delay_ms(now) >= BEHIND_FROM_MS =>
@@ -298,7 +311,7 @@ struct Pace {
 
 impl Pace {
     fn observe(&mut self, goal_bytes: u64, done_bytes: u64, now: Now) {
-        let next = Step { at: now, done_bytes, goal_bytes };
+        let next = Step { at: now, stored_bytes: done_bytes, done_bytes, goal_bytes };
         let period = *self.period.get_or_insert(next);
         let took_ms = now.since_ms(period.at);
         if took_ms < PACE_PERIOD_MS {

@@ -143,6 +143,17 @@ fn pieces_that_a_slow_disk_has_yet_to_store_make_no_slave_current() {
 }
 
 #[test]
+fn a_started_slave_is_current_only_when_its_disk_has_shown_its_rate() {
+    let mut slave = Slave { master_bytes: 100 * MIB, has_slow_link: true, ..Slave::default() };
+    for _ in 0..19 {
+        slave.incoming_bytes += 5 * MIB;
+        assert!(!slave.step().is_current());
+    }
+    (slave.durable_bytes, slave.incoming_bytes) = (slave.master_bytes, 0);
+    assert!(slave.step().is_current());
+}
+
+#[test]
 fn the_time_for_one_long_transaction_follows_from_its_parts_also_during_an_election() {
     let mut slave = Slave { has_slow_link: true, ..Slave::current() };
     (slave.master_bytes, slave.incoming_bytes) = (100 * MIB, 99 * MIB);
