@@ -383,6 +383,10 @@ mutants! {
     HopelessRepairRepeated: "files that cannot repair each other are compared less and less often", "packmaster 0.7.0";
     // Nodes that lag.
     StartedIsCurrent: "a node that begins to follow is current only when it has shown that", "packmaster 0.8.0";
+    RestartForgetsGoal: "until a master is open, a node is current only if it has what the others have written",
+        "design";
+    PiecesProveDisk: "the pieces that arrive at a node say nothing about the rate of its disk", "design";
+    SmallGapNeedsNoTime: "a planned election waits while its target closes a gap slowly, however small", "design";
     LagKeepsClaim: "only current voters count for the failures that the cluster survives", "packmaster 0.8.0";
     LaggingStaysReady: "a slave that has not been current for some seconds is not ready", "packmaster 0.8.0";
     LaggingMasterUnready: "a serving master is ready, however far its own disk lags", "design";
@@ -538,9 +542,6 @@ mutants! {
     HeartbeatUnclamped: "the numbers of a heartbeat are limited where it arrives", "packmaster 0.8.0";
     WholeHistoryRepeated: "a disk that is not admitted is told only the newest history", "packmaster 0.8.0";
     GoneMasterStillAsked: "a master that has long been silent gets no requests", "packmaster 0.8.0";
-    RestartForgetsGoal: "until a master is open, a node is current only if it has what the others have written",
-        "design";
-    PiecesProveDisk: "the pieces that arrive at a node say nothing about the rate of its disk", "design";
     StopOutlivesDisk: "a member that runs on another disk is not shown as stopped", "packmaster 0.8.0";
     // Packs that meet restarts and slow nodes.
     FinishedBaseBuiltAgain: "a restarted node uses the base that it has finished", "packmaster 0.8.0";

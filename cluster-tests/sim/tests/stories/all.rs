@@ -104,6 +104,7 @@ pub fn story_for(mutant: Mutant) -> Option<Story> {
         M::GoneMasterStillAsked => repeats::nothing_is_repeated_to_a_master_that_is_gone,
         M::RestartForgetsGoal => lagging::a_restart_of_all_nodes_does_not_hide_a_lag,
         M::PiecesProveDisk => lagging::a_fast_link_does_not_hide_a_slow_disk,
+        M::SmallGapNeedsNoTime => lagging::a_promote_waits_for_a_small_gap_on_a_slow_link,
         M::StopOutlivesDisk => new_disks::a_new_disk_in_place_of_a_full_one_is_admitted,
         M::DamagedBaseRelisted | M::RepairedBaseUnlisted => {
             rot::a_damaged_base_is_listed_again_only_after_its_repair

@@ -1,5 +1,7 @@
 //! A slave that is in sync, and needs long to catch up.
 
+use packmaster_proto::admin::Promote;
+use packmaster_proto::admin::admin_request::Verb;
 use packmaster_sim::physics::mb;
 use packmaster_sim::scenario::{Scenario, Setup, millis, seconds};
 use packmaster_sim::switches::Part;
@@ -137,5 +139,32 @@ scenario!(
         cluster.limit_disk(0, 2);
         cluster.bring_back(0);
         require_lag_is_shown(cluster, "violated ClaimKeepsItsTime: a fast link hides a slow disk");
+    }
+);
+
+scenario!(
+    /// The target is current when it needs 2 s, but the clients would wait that long for its election.
+    #[seeds(4, may_miss = 0)]
+    fn a_promote_waits_for_a_small_gap_on_a_slow_link(setup: &mut Setup) {
+        let cluster = setup.with_speeds().start_voters(NODES);
+        cluster.commit(3);
+        cluster.dismiss_clients();
+        let [master, target] = cluster.master_and_slaves();
+        cluster.slow_down(target, Part::Downlink, mb(10));
+        cluster.start_import(master, 900_000, 30);
+        cluster.pass(seconds(4));
+        cluster.dismiss_clients();
+        let client = cluster.add_client(master);
+        let promote = Promote { node: format!("n{}", target + 1), ..Promote::default() };
+        cluster.begin_request(master, Verb::Promote(promote));
+        for _ in 0..100 {
+            cluster.begin_commit(client);
+            cluster.pass(millis(200));
+            let is_done = cluster
+                .happens_within(millis(1000), |cluster| cluster.client(client).plans_are_done());
+            cluster.require(is_done, "violated WorkHarmsNobody: a commit waits for a promote");
+        }
+        cluster.expect("the target is master", cluster.master() == target);
+        cluster.end_import();
     }
 );

@@ -108,7 +108,13 @@ impl CatchUpMeter {
     pub fn report(&self) -> CatchUpReport {
         let report = CatchUpReport { is_behind: true, ..self.backlog.unwrap_or_default() };
         match self.standing {
-            Standing::Current => CatchUpReport { needs_ms: self.pace_ms, ..Default::default() },
+            Standing::Current => {
+                // The pace is a guess, and too high for a slow link or disk. A gap that shrinks is worth a wait.
+                let shrinks = report.own_bytes_per_s > report.clients_bytes_per_s
+                    && !mutant!(SmallGapNeedsNoTime);
+                let measured_ms = if shrinks { report.needs_ms } else { 0 };
+                CatchUpReport { needs_ms: self.pace_ms.max(measured_ms), ..Default::default() }
+            }
             Standing::BehindSince(since) => {
                 let has_lasted = self.observed_at.since_ms(since) >= READY_GRACE_MS;
                 CatchUpReport { is_lasting: has_lasted || mutant!(BriefLagUnready), ..report }

@@ -207,6 +207,18 @@ fn a_shorter_file_of_a_new_generation_is_no_standstill() {
 }
 
 #[test]
+fn an_election_waits_for_a_small_gap_only_while_it_shrinks() {
+    for (own, ready_ms) in [(200_000, 0), (400_000, 1500)] {
+        let mut slave = Slave::current();
+        slave.master_bytes = 790_000;
+        slave.run(1500, 200_000, own);
+        let values = slave.run(2000, 200_000, own);
+        let first_ready_ms = first_ms(&values, CatchUp::is_ready_for_election).unwrap();
+        assert!(first_ready_ms.abs_diff(ready_ms) <= STEP_MS, "{own}: {first_ready_ms}");
+    }
+}
+
+#[test]
 fn an_election_need_not_wait_for_the_commits_on_their_way_to_a_slave_that_keeps_pace() {
     for (gap_bytes, is_ready) in [(10 * MIB, true), (40 * MIB, false)] {
         let mut slave = Slave::current();
