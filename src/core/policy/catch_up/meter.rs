@@ -26,7 +26,7 @@ const SLOW_PART_VOTES: i8 = 20;
 /// A node *keeps pace* if, in so many periods in a row, it has stored all that the master had when the period began.
 const PACE_PERIODS: usize = 4;
 const PACE_PERIOD_MS: u64 = 500;
-/// A gap up to this size takes the time of a sync rather than of its bytes. So it counts as the work of one period.
+/// The least that a node is assumed to store in one period: a small gap costs a sync rather than its bytes.
 const PACE_BYTES_MIN: u64 = 1 << 20;
 
 /// What a node has to reach.
@@ -109,7 +109,7 @@ impl CatchUpMeter {
         let report = CatchUpReport { is_behind: true, ..self.backlog.unwrap_or_default() };
         match self.standing {
             Standing::Current => {
-                // The pace is a guess, and too high for a slow link or disk. A gap that shrinks is worth a wait.
+                // A slow link or disk stays below PACE_BYTES_MIN. So while the gap shrinks, the measured time counts.
                 let shrinks = report.own_bytes_per_s > report.clients_bytes_per_s
                     && !mutant!(SmallGapNeedsNoTime);
                 let measured_ms = if shrinks { report.needs_ms } else { 0 };
