@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use cluster_tests::binary::packmaster;
 use cluster_tests::child::{Limited, Running};
 use cluster_tests::client::{Busy, Client, Committed, Loaded, record};
-use cluster_tests::cluster::{Cluster, STEADY_SILENCE};
+use cluster_tests::cluster::{Builder, Cluster, STEADY_SILENCE};
 use cluster_tests::ports::{Ports, allow_connections};
 use cluster_tests::wait::LIMIT;
 
@@ -156,6 +156,28 @@ fn a_copy_of_a_node_does_not_displace_it_and_is_reported() {
     drop(process);
     let after = cluster.wait_healthy();
     assert!(after.epoch <= epoch + 1, "epoch {} after {epoch}", after.epoch);
+    cluster.finish();
+}
+
+/// A node that has just started refuses its peers until its own connections have reached them.
+#[test]
+fn members_that_were_reached_late_are_not_reported_as_copies() {
+    let mut cluster = Builder::default().lines().start();
+    let master = cluster.master();
+    let (late, others) = ((master + 1) % 3, [master, (master + 2) % 3]);
+    cluster.kill(late);
+    others.iter().for_each(|&other| cluster.lines().stall(late, other));
+    cluster.launch(late);
+    cluster.wait_for("both peers to be suspected", |cluster| {
+        let log = cluster.nodes[late].log_text();
+        let is_suspected =
+            |i: usize| log.contains(&format!("answer at {}'s address", cluster.nodes[i].name));
+        others.into_iter().all(is_suspected).then_some(())
+    });
+    others.iter().for_each(|&other| cluster.lines().resume(late, other));
+    let status = cluster.wait_healthy_at(late);
+    assert!(!status.summary.contains("Another process"), "{}", status.summary);
+    assert!(!status.next.concat().contains("second process"), "{:?}", status.next);
     cluster.finish();
 }
 

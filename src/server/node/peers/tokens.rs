@@ -8,7 +8,8 @@
 //! (A process that can read the traffic between the nodes can; only encryption helps against that.)
 //!
 //! A process that has just started knows no tokens. Its first connections are refused, but they deliver its own token.
-//! The other side needs that token, connects at once, and delivers its own.
+//! The other side needs that token, connects at once, and delivers its own. On a slow host or link, that can take so
+//! long that the member itself is suspected. The suspicion ends when that very process proves its address.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -51,7 +52,45 @@ struct PeerTokenState {
     verified_peer_token: Option<Bytes>,
     /// Tokens from other connections, oldest first.
     unverified_peer_tokens: VecDeque<Bytes>,
-    first_and_last_rejection: Option<(Instant, Instant)>,
+    rejections: Option<Rejections>,
+}
+
+/// A series of refused connections in one peer's name. An accepted connection ends it.
+struct Rejections {
+    since: Instant,
+    last: Instant,
+    /// The token that all of them had. None if they came from several processes.
+    sole_token: Option<Bytes>,
+    /// This series, or an earlier one of the same process, was taken for an impostor's.
+    was_suspected: bool,
+}
+
+impl Rejections {
+    fn new(token: &Bytes, now: Instant) -> Rejections {
+        Rejections { since: now, last: now, sole_token: Some(token.clone()), was_suspected: false }
+    }
+
+    /// Returns whether the series has now lasted too long for a process that has just started.
+    fn add(&mut self, token: &Bytes, now: Instant) -> bool {
+        if now.duration_since(self.last) >= REJECTION_SERIES_GAP_MAX {
+            // A process that has stopped calling says nothing about the next one.
+            let was_suspected = self.was_suspected && self.are_all_of(token);
+            *self = Rejections { was_suspected, ..Rejections::new(token, now) };
+        }
+        self.last = now;
+        self.sole_token.take_if(|sole| sole != token);
+        let is_impostor = self.duration() >= STARTUP_REJECTION_GRACE;
+        self.was_suspected |= is_impostor;
+        is_impostor
+    }
+
+    fn are_all_of(&self, token: &Bytes) -> bool {
+        self.sole_token.as_ref() == Some(token)
+    }
+
+    fn duration(&self) -> Duration {
+        self.last.duration_since(self.since)
+    }
 }
 
 #[derive(Debug, PartialEq)]
@@ -62,6 +101,8 @@ pub struct TokenCheckResult {
     pub has_new_token: bool,
     /// Another process keeps connecting in this member's name.
     pub is_impostor: bool,
+    /// The only process that was taken for an impostor has proved to be the member.
+    pub ends_suspicion: bool,
 }
 
 impl AddressValidationTokens {
@@ -107,6 +148,7 @@ impl AddressValidationTokens {
                 is_address_verified: false,
                 has_new_token: false,
                 is_impostor: true,
+                ends_suspicion: false,
             };
         };
         let token = Some(&hello.token).filter(|token| token.len() == TOKEN_BYTES);
@@ -115,10 +157,18 @@ impl AddressValidationTokens {
         let has_new_token = token.is_some() && !is_known;
         let is_address_verified = hello.shown.contains(&peer.token_sent_to_peer);
         if is_address_verified {
-            peer.first_and_last_rejection = None;
+            let ends_suspicion = peer
+                .rejections
+                .take()
+                .is_some_and(|series| series.was_suspected && series.are_all_of(&hello.token));
             peer.unverified_peer_tokens.retain(|claimed| *claimed != hello.token);
             peer.verified_peer_token = token.cloned().or(peer.verified_peer_token.take());
-            return TokenCheckResult { is_address_verified, has_new_token, is_impostor: false };
+            return TokenCheckResult {
+                is_address_verified,
+                has_new_token,
+                is_impostor: false,
+                ends_suspicion,
+            };
         }
         if has_new_token {
             peer.unverified_peer_tokens.push_back(hello.token.clone());
@@ -126,19 +176,17 @@ impl AddressValidationTokens {
                 peer.unverified_peer_tokens.pop_front();
             }
         }
-        let is_recent = |last| now.duration_since(last) < REJECTION_SERIES_GAP_MAX;
-        let again = peer.first_and_last_rejection.filter(|(_, last)| is_recent(*last));
-        let since = again.map_or(now, |(since, _)| since);
-        peer.first_and_last_rejection = Some((since, now));
-        let is_impostor = now.duration_since(since) >= STARTUP_REJECTION_GRACE;
-        TokenCheckResult { is_address_verified, has_new_token, is_impostor }
+        let series = peer.rejections.get_or_insert_with(|| Rejections::new(&hello.token, now));
+        let is_impostor = series.add(&hello.token, now);
+        TokenCheckResult { is_address_verified, has_new_token, is_impostor, ends_suspicion: false }
     }
 
     /// Whether the refusals in `peer`'s name may only mean that `address` has a host name whose record is not up to
     /// date.
     pub fn may_be_stale_dns(&self, peer: NodeId, address: &str) -> bool {
-        let turned_away = lock(&self.0).get(&peer).and_then(|peer| peer.first_and_last_rejection);
-        let lasted = turned_away.map(|(since, last)| last.duration_since(since));
+        let all = lock(&self.0);
+        let lasted =
+            all.get(&peer).and_then(|peer| peer.rejections.as_ref()).map(Rejections::duration);
         address.parse::<SocketAddr>().is_err()
             && lasted.is_some_and(|time| time < DNS_STALENESS_MAX)
     }
@@ -168,6 +216,7 @@ mod tests {
             is_address_verified,
             has_new_token,
             is_impostor: false,
+            ends_suspicion: false,
         };
         assert_eq!(two.check_hello(ONE, &greeting(&one, TWO), now), judged(false, true));
         assert_eq!(
@@ -193,6 +242,34 @@ mod tests {
             assert!(!one.may_be_stale_dns(TWO, "10.0.0.2:3972"));
             assert!(!one.may_be_stale_dns(TWO, "[fd00::2]:3972"));
         }
+    }
+
+    /// Refuses the member or a copy of it at each of these seconds, and then lets the member prove its address.
+    fn proof_ends_suspicion(refused: &[(u64, &str)]) -> bool {
+        let (one, member, copy) = (tokens(TWO), tokens(ONE), tokens(ONE));
+        let start = Instant::now();
+        for &(second, who) in refused {
+            let hello = greeting(if who == "member" { &member } else { &copy }, ONE);
+            let at = start + Duration::from_secs(second);
+            assert!(!one.check_hello(TWO, &hello, at).ends_suspicion);
+        }
+        let end = start + Duration::from_secs(60);
+        member.check_hello(ONE, &greeting(&one, TWO), end);
+        let proof = one.check_hello(TWO, &greeting(&member, ONE), end);
+        assert!(proof.is_address_verified);
+        proof.ends_suspicion
+    }
+
+    #[test]
+    fn a_proof_ends_only_the_suspicion_against_the_member_itself() {
+        assert!(proof_ends_suspicion(&[(0, "member"), (2, "member")]));
+        assert!(proof_ends_suspicion(&[(0, "member"), (2, "member"), (8, "member")]));
+        assert!(proof_ends_suspicion(&[(0, "copy"), (20, "member"), (22, "member")]));
+        assert!(!proof_ends_suspicion(&[(0, "member")]), "an ordinary start");
+        assert!(!proof_ends_suspicion(&[(0, "copy"), (2, "copy")]));
+        assert!(!proof_ends_suspicion(&[(0, "copy"), (2, "copy"), (3, "member")]));
+        assert!(!proof_ends_suspicion(&[(0, "member"), (2, "copy"), (3, "member")]));
+        assert!(!proof_ends_suspicion(&[(0, "copy"), (2, "copy"), (8, "member")]));
     }
 
     #[test]

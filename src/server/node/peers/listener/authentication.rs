@@ -1,18 +1,24 @@
 //! Checks who is behind a connection: by its certificate, by its user on the host, or by a member's tokens.
 
 use std::net::SocketAddr;
+use std::sync::Mutex;
 use std::time::Instant;
 
 use packmaster_core::admin::render::shell::quoted;
 use packmaster_core::node::io::Input;
 use packmaster_core::types::NodeId;
 use packmaster_proto::control::{Hello, OddityKind};
+use slog::info;
 
 use super::PeerPortContext;
 use crate::config::host_and_port;
 use crate::node::peers::host_socket::authenticate_loopback_user;
 use crate::node::peers::relay;
 use crate::security::{Identity, MaybeTlsStream, Principal, Role, TransportSecurity};
+use crate::system::lock;
+
+/// Held from the check of a hello to its report, so that no suspicion reaches the core after its withdrawal.
+static REPORT_ORDER: Mutex<()> = Mutex::new(());
 
 /// Whom the certificate names; None if this node accepts connections without one. The error says why the connection is
 /// refused, and whether that is for the lack of TLS.
@@ -66,9 +72,15 @@ pub(super) fn reason_to_reject_member(
     from: SocketAddr,
     certified: bool,
 ) -> Option<String> {
+    let _in_order = lock(&REPORT_ORDER);
     let check = port.me.tokens.check_hello(node, hello, Instant::now());
     if check.has_new_token {
         port.bells.heard(node);
+    }
+    if check.ends_suspicion {
+        info!(port.log, "the process that was refused has proved to be the member"; "node" => node.0);
+        let what = String::new();
+        port.to_core.put(Input::PeerOdd { peer: node, kind: OddityKind::Stranger, what });
     }
     if check.is_address_verified {
         return None;
@@ -91,7 +103,7 @@ pub(super) fn reason_to_reject_member(
     } else if check.is_impostor && !hello.moved && !port.me.tokens.may_be_stale_dns(node, address) {
         let what = format!(
             "from {}, which does not answer at {name}'s address {address}: it may be a copy of the node's directory, a \
-             node of another cluster with the same name, or a node configured with another address",
+             node of another cluster, a node with a wrong address, or the member itself on a slow or blocked link",
             from.ip()
         );
         port.to_core.put(Input::PeerOdd { peer: node, kind: OddityKind::Stranger, what });
