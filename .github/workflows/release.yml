@@ -19,7 +19,7 @@ jobs:
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - name: Compare the tag with the version
@@ -34,7 +34,7 @@ jobs:
       - run: sudo apt-get update -qq && sudo apt-get install -y -qq dpkg-dev rpm python3-venv
       - run: deploy/release "$RUNNER_TEMP/files"
       - run: .ci/installs "$RUNNER_TEMP/files" wheel
-      - uses: actions/upload-artifact@v6
+      - uses: actions/upload-artifact@v7
         with:
           name: packmaster-${{ matrix.architecture }}
           path: ${{ runner.temp }}/files

@@ -22,7 +22,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           # The upgrade tests build earlier releases from their commits.
           fetch-depth: 0
@@ -37,7 +37,7 @@ jobs:
         run: sudo apt-get update -qq && sudo apt-get install -y -qq debian-archive-keyring
       - name: Install micromamba, which brings Kubernetes and cargo-deny
         if: matrix.stage == 'deployment' || matrix.stage == 'lints'
-        uses: mamba-org/setup-micromamba@v2
+        uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
       - name: Load the kernel module for the Services of Kubernetes

@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use cluster_tests::client::{Busy, Client};
 use cluster_tests::cluster::{Builder, Cluster};
 use rand_chacha::ChaCha8Rng;
-use rand_chacha::rand_core::{RngCore, SeedableRng};
+use rand_chacha::rand_core::{Rng as _, SeedableRng};
 use rustix::fs::{Advice, fadvise};
 use serde_json::json;
 

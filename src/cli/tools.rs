@@ -83,7 +83,7 @@ pub(crate) fn file_name_timestamp() -> String {
 /// A table without lines.
 pub(crate) fn borderless_table<const N: usize>(header: [&str; N]) -> comfy_table::Table {
     let mut table = comfy_table::Table::new();
-    table.load_preset(comfy_table::presets::NOTHING).set_header(header);
+    table.load_style(comfy_table::presets::NOTHING).set_header(header);
     table
 }
 

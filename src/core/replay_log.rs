@@ -6,10 +6,12 @@
 
 use std::borrow::Cow;
 use std::cell::{Cell, RefCell};
+use std::convert::Infallible;
 use std::panic::resume_unwind;
 
 use bytes::{Buf, Bytes};
 use postcard::ser_flavors::Flavor;
+use postcard::{BufferFull, DeserializerError, UnexpectedEnd};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -52,11 +54,13 @@ impl ReplayLog {
 
 impl Flavor for &mut ReplayLog {
     type Output = ();
+    type PushError = BufferFull;
+    type FinalizeError = Infallible;
 
     #[inline]
-    fn try_extend(&mut self, data: &[u8]) -> postcard::Result<()> {
+    fn try_extend(&mut self, data: &[u8]) -> Result<(), BufferFull> {
         if self.bytes.len() + data.len() > self.bytes_max {
-            return Err(postcard::Error::SerializeBufferFull);
+            return Err(BufferFull);
         }
         match data {
             // Most numbers have one byte, for which a call of memcpy would cost more than all the rest.
@@ -67,17 +71,19 @@ impl Flavor for &mut ReplayLog {
     }
 
     #[inline]
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+    fn try_push(&mut self, byte: u8) -> Result<(), BufferFull> {
         self.try_extend(&[byte])
     }
 
-    fn finalize(self) -> postcard::Result<()> {
+    fn finalize(self) -> Result<(), Infallible> {
         Ok(())
     }
 }
 
+pub type DecodeError = DeserializerError<UnexpectedEnd, Infallible>;
+
 /// Decodes the first value, and removes it from `bytes`.
-pub fn decode_next<T: DeserializeOwned>(bytes: &mut Bytes) -> postcard::Result<T> {
+pub fn decode_next<T: DeserializeOwned>(bytes: &mut Bytes) -> Result<T, DecodeError> {
     let (value, rest) = postcard::take_from_bytes(bytes)?;
     bytes.advance(bytes.len() - rest.len());
     Ok(value)

@@ -1,7 +1,7 @@
 //! The only source of random numbers in a run, which one seed determines.
 
 use rand_chacha::ChaCha8Rng;
-use rand_chacha::rand_core::{RngCore, SeedableRng};
+use rand_chacha::rand_core::{Rng as _, SeedableRng};
 
 pub struct Rng(ChaCha8Rng);
 

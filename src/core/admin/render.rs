@@ -1,7 +1,7 @@
 //! Tables for people: the most important first, and nothing that an administrator does not need in an emergency.
 
 use comfy_table::presets::NOTHING;
-use comfy_table::{ColumnConstraint, ContentArrangement, Table, TableComponent, Width};
+use comfy_table::{ColumnConstraint, ContentArrangement, LineStyle, Table, Width};
 
 use super::listings::generations::GenerationListing;
 pub use crate::types::bytes_text as bytes;
@@ -25,9 +25,8 @@ const OUTPUT_COLUMNS: usize = 80;
 /// A table without borders except one line under the header, to fit more rows on a screen.
 pub fn plain_table() -> Table {
     let mut table = Table::new();
-    table.load_preset(NOTHING).set_content_arrangement(ContentArrangement::Dynamic);
-    table.set_style(TableComponent::HeaderLines, '─');
-    table.set_style(TableComponent::MiddleHeaderIntersections, '─');
+    table.load_style(NOTHING.header_separator(LineStyle::none().fill('─').junction('─')));
+    table.set_content_arrangement(ContentArrangement::Dynamic);
     table
 }
 

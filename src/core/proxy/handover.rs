@@ -136,10 +136,8 @@ impl Proxy {
             sessions: own.sessions.save(),
             unread_client_input,
         };
-        let bytes = postcard::to_extend(
-            &(&saved, extension, references, threads, self.nodes.known_voters()),
-            Vec::new(),
-        );
+        let bytes =
+            postcard::to_vec(&(&saved, extension, references, threads, self.nodes.known_voters()));
         Ok((bytes.expect("writing to memory"), saved.unread_client_input.into_keys().collect()))
     }
 
@@ -341,10 +339,8 @@ mod tests {
             drain_ms: 0,
             log,
         };
-        let (mut proxy, mut out) = (
-            Proxy::restore(setup, &postcard::to_extend(&saved, Vec::new()).unwrap()).unwrap(),
-            Vec::new(),
-        );
+        let (mut proxy, mut out) =
+            (Proxy::restore(setup, &postcard::to_vec(&saved).unwrap()).unwrap(), Vec::new());
         proxy.step(
             Now::default(),
             Input::ClientOpened { conn: ConnId(3), access: ListenerPolicy::default() },

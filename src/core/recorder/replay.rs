@@ -25,8 +25,8 @@ pub enum ReplayError {
     Undecodable,
 }
 
-impl From<postcard::Error> for ReplayError {
-    fn from(_: postcard::Error) -> ReplayError {
+impl From<replay_log::DecodeError> for ReplayError {
+    fn from(_: replay_log::DecodeError) -> ReplayError {
         ReplayError::Undecodable
     }
 }

@@ -163,7 +163,7 @@ impl Report {
             self.affected_count, self.maybe_affected_count
         );
         let mut table = comfy_table::Table::new();
-        table.load_preset(comfy_table::presets::NOTHING);
+        table.load_style(comfy_table::presets::NOTHING);
         table.set_header(["OID", "CLASS", "REFERRED TO BY", "NEWEST VERSION", "A SALVAGE KEEPS"]);
         let (doubted, affected): (Vec<_>, Vec<_>) = self
             .affected_objects

@@ -12,7 +12,7 @@ use cluster_tests::cluster::{Builder, Cluster, Node};
 use cluster_tests::load::Load;
 use packmaster::proto::control::{Hello, Lane, PeerMessage};
 use rand_chacha::ChaCha8Rng;
-use rand_chacha::rand_core::{RngCore, SeedableRng};
+use rand_chacha::rand_core::{Rng as _, SeedableRng};
 
 use crate::support::common::frame;
 

@@ -99,7 +99,7 @@ fn show_settings(client: &Client) -> Result<CtlOutput, Failure> {
 
 fn settings_table(listing: &ConfigListing, width: u16) -> Table {
     let mut table = Table::new();
-    table.load_preset(NOTHING).set_content_arrangement(ContentArrangement::Dynamic);
+    table.load_style(NOTHING).set_content_arrangement(ContentArrangement::Dynamic);
     table.set_width(width).set_header(["setting", "value", "unit", "meaning"]);
     for setting in &listing.settings {
         table.add_row([&setting.name, &display_value(setting), &setting.unit, &setting.help]);

@@ -1,6 +1,7 @@
 //! The output of `ctl status` and `ctl member list`, and the progress of a pack.
 
-use comfy_table::{Attribute, Cell, Color, ColumnConstraint, Table, TableComponent};
+use comfy_table::presets::NOTHING;
+use comfy_table::{Attribute, Cell, Color, ColumnConstraint, Table};
 
 use super::{OUTPUT_COLUMNS, bytes, plain_table, shorten};
 use crate::admin::model::words::NodeRole;
@@ -38,8 +39,7 @@ pub fn short_status(report: &StatusReport) -> String {
         if status.backups.is_empty() { " · no backup" } else { "" }
     );
     let mut table = node_table(status);
-    table.remove_style(TableComponent::HeaderLines);
-    table.remove_style(TableComponent::MiddleHeaderIntersections);
+    table.load_style(NOTHING);
     let below = text_below_node_table(report, Some(facts), OUTPUT_COLUMNS);
     format!("{}{}\n{below}", headline_and_summary(report), table.trim_fmt())
 }
