@@ -2,6 +2,9 @@
 //!
 //! This crate is a part of the program `packmaster`, and promises no stable interface.
 
+// Only for the features that it gives to libraries.
+use packmaster_features as _;
+
 pub mod numbers;
 mod recorded;
 mod replacements;

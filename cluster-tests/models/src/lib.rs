@@ -8,6 +8,9 @@
 //! Every rule that a model keeps can be switched off, one at a time: then the search must find a counterexample. A
 //! rule whose absence nobody notices is not needed, or its model is too weak.
 
+// Only for the features that it gives to libraries.
+use packmaster_features as _;
+
 pub mod archiver;
 pub mod commit_room;
 pub mod data_voters;

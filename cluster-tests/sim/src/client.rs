@@ -360,7 +360,7 @@ impl Client {
                 }
             }
             Wait::Oids => {
-                let oids = answer.chunks_exact(8).map(|oid| be64(oid, 0).expect("8"));
+                let oids = answer.as_chunks().0.iter().map(|oid| u64::from_be_bytes(*oid));
                 book.homes[session].got_root_oid |= oids.clone().any(|oid| oid == 0);
                 let cached = oids.clone().find(|oid| *oid != 0 && self.cache.contains_key(oid));
                 assert!(
@@ -401,7 +401,7 @@ impl Client {
     /// Takes the oids that have changed since the last answer of this kind.
     fn told(&mut self, answer: &[u8]) -> BTreeSet<u64> {
         let oids: BTreeSet<u64> =
-            answer[4..].chunks_exact(8).map(|oid| be64(oid, 0).expect("8")).collect();
+            answer[4..].as_chunks().0.iter().map(|oid| u64::from_be_bytes(*oid)).collect();
         // An unused oid must not be invalidated: the client would have to drop a new object created under it.
         let given = self.pool.iter().find(|oid| oids.contains(oid));
         assert!(

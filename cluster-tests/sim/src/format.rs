@@ -187,7 +187,7 @@ pub fn check_object(oid: u64, record: &[u8]) -> CheckResult<()> {
     fields.take(len.into(), "data")?;
     let rest = &record[fields.at..];
     must(rest.len().is_multiple_of(8), "an incomplete reference")?;
-    let reserved = rest.chunks_exact(8).any(|oid| *oid == [0xff; 8]);
+    let reserved = rest.as_chunks().0.contains(&[0xff; 8]);
     must(!reserved, "a reference to the reserved oid")
 }
 

@@ -152,7 +152,8 @@ pub fn object(record: &[u8]) -> Result<(u64, Object), String> {
     let oid = be64(record, 0).ok_or("record without oid")?;
     let len = be32(record, 8).ok_or("record without data length")? as usize;
     let data = record.get(12..12 + len).ok_or("record shorter than its data")?.to_vec();
-    let refs = record[12 + len..].chunks_exact(8).map(|oid| be64(oid, 0).expect("8")).collect();
+    let refs =
+        record[12 + len..].as_chunks().0.iter().map(|oid| u64::from_be_bytes(*oid)).collect();
     Ok((oid, Object { data, refs }))
 }
 

@@ -412,9 +412,9 @@ impl Talk {
                     return Some(rest.len());
                 }
                 let len = 8 * count as usize;
-                let oids = body[4..].get(..len)?.chunks_exact(8);
+                let oids = body[4..].get(..len)?.as_chunks().0.iter().copied();
                 self.bulks += 1;
-                let wanted = |oid| Wanted::Object(be64(oid).expect("8"), self.bulks);
+                let wanted = |oid| Wanted::Object(u64::from_be_bytes(oid), self.bulks);
                 self.wanted.extend(oids.map(wanted));
                 4 + len
             }
@@ -454,8 +454,8 @@ impl Talk {
             }
             Wanted::Oids(count) => {
                 let len = 8 * usize::from(*count);
-                let oids = self.heard.get(..len)?.chunks_exact(8);
-                (len, Answer::Given(oids.map(|oid| be64(oid).expect("8")).collect()))
+                let oids = self.heard.get(..len)?.as_chunks().0.iter().copied();
+                (len, Answer::Given(oids.map(u64::from_be_bytes).collect()))
             }
             &Wanted::Object(oid, bulk) => match status {
                 b'O' => {
@@ -475,7 +475,7 @@ impl Talk {
             Wanted::Invalid => {
                 let len = 4 + 8 * be32(&self.heard)? as usize;
                 let oids = self.heard.get(4..len)?;
-                assert!(oids.chunks_exact(8).is_sorted(), "the oids must ascend");
+                assert!(oids.as_chunks::<8>().0.is_sorted(), "the oids must ascend");
                 (len, Answer::Other)
             }
             Wanted::Verdict(records) => match status {

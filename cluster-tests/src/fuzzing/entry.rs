@@ -69,7 +69,7 @@ pub fn run(bytes: &[u8]) {
         node.issuer.list().expect("list the invitations")[0].state,
         if is_used { "used" } else { "open" }
     );
-    NODE.set(Some(node).filter(|_| !is_used));
+    NODE.set((!is_used).then_some(node));
 }
 
 pub(super) fn seeds() -> Vec<Seed> {

@@ -84,12 +84,12 @@ impl<'a> Script<'a> {
 /// Damages `bytes` as a piece of script says. Each change takes three bytes: an offset, and a mask for XOR, where 0
 /// cuts off everything from that offset.
 pub fn damage(bytes: &mut Vec<u8>, how: &[u8]) {
-    for change in how.chunks_exact(3) {
+    for &[high, low, mask] in how.as_chunks().0 {
         if bytes.is_empty() {
             return;
         }
-        let at = usize::from(u16::from_be_bytes([change[0], change[1]])) % bytes.len();
-        match change[2] {
+        let at = usize::from(u16::from_be_bytes([high, low])) % bytes.len();
+        match mask {
             0 => bytes.truncate(at),
             mask => bytes[at] ^= mask,
         }

@@ -96,9 +96,9 @@ fn parse_bulk_load_oids(body: &[u8], limits: &Limits) -> Result<Option<Vec<Oid>>
         let limit = limits.bulk_oids_max.into();
         return Err(CloseReason::limit_exceeded("bulk_oids_max", limit, what));
     }
-    Ok(body[4..].get(..8 * count as usize).map(|oids| {
-        oids.chunks_exact(8).map(|oid| Oid(read_be_u64(oid).expect("chunk of 8"))).collect()
-    }))
+    Ok(body[4..]
+        .get(..8 * count as usize)
+        .map(|oids| oids.as_chunks().0.iter().map(|oid| Oid(u64::from_be_bytes(*oid))).collect()))
 }
 
 /// The length with which the data of a commit begins, if it has arrived.

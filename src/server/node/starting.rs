@@ -128,7 +128,7 @@ impl Drop for StartupServer {
 
 /// Reports the progress of the start regularly. The bar is visible only on a terminal.
 async fn report_startup_progress(bar: ProgressBar, has_lines: bool, log: Logger) {
-    for shown in 1.. {
+    for shown in 1..=u32::MAX {
         startup::report_stage_to_systemd();
         sleep(PROGRESS_UPDATE_INTERVAL).await;
         let stage = startup::current_stage();

@@ -319,10 +319,10 @@ fn exec_new_program(packed: OwnedFd) -> io::Result<Infallible> {
     let variables = Vec::from_iter(variables.map(text));
     let before = io::stdout().as_fd().try_clone_to_owned()?;
     dup2_stdout(packed)?;
-    let failed = execvpe(&args[0], &args, &variables);
+    let Err(error) = execvpe(&args[0], &args, &variables);
     // Drop the Unix socket: the descriptors queued in it would keep connections open.
     dup2_stdout(before)?;
-    Ok(failed?)
+    Err(error.into())
 }
 
 /// Sends the descriptors into a Unix socket pair. Returns the end from which they can be received.

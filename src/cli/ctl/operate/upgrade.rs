@@ -228,7 +228,7 @@ mod tests {
         let roles = ["master", "slave", "learner"];
         for ((node, version), role) in status.nodes.iter_mut().zip(versions).zip(roles) {
             (node.version, node.role) = (version.into(), role.into());
-            node.formats = Some(FIRST_FORMATS).filter(|_| version != "0.1.0");
+            node.formats = (version != "0.1.0").then_some(FIRST_FORMATS);
             (node.answering, node.in_step, node.raft_voter) = (true, true, role != "learner");
         }
         status

@@ -92,7 +92,7 @@ pub(in crate::admin) fn awaited_voter(view: &ClusterView) -> Option<(NodeId, Bac
     let mut followers = Vec::from_iter(view.voters().into_iter().filter_map(with_backlog));
     followers.sort_by_key(|(_, backlog)| backlog.map(|it| it.needs_ms.unwrap_or(u64::MAX)));
     let (id, backlog) = *followers.get(needed.checked_sub(1)?)?;
-    Some((id, backlog?)).filter(|_| !mutant!(WaitForCatchUpUntold))
+    (!mutant!(WaitForCatchUpUntold)).then_some((id, backlog?))
 }
 
 /// What follows the word "commits", such as "wait for n3, which has to catch up (25.0 MiB, about 33 s)".

@@ -569,10 +569,8 @@ impl Bank {
 
     /// Removes the objects from the client's cache that the answer to `S` or `C` names.
     fn forget(&mut self, client: usize, told: &[u8]) -> Vec<u64> {
-        let oids: Vec<u64> = told[4..]
-            .chunks_exact(8)
-            .map(|oid| u64::from_be_bytes(oid.try_into().unwrap()))
-            .collect();
+        let oids: Vec<u64> =
+            told[4..].as_chunks().0.iter().map(|oid| u64::from_be_bytes(*oid)).collect();
         assert_eq!(u32::from_be_bytes(told[..4].try_into().unwrap()) as usize, oids.len());
         self.clients[client].cache.retain(|oid, _| !oids.contains(oid));
         oids

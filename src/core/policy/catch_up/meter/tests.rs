@@ -44,7 +44,7 @@ impl Slave {
         let disk = self
             .stored_bytes
             .map(|stored_bytes| DiskProgress { stored_bytes, step_bytes: 4 * MIB });
-        self.meter.observe(&beat, disk, Some(goal).filter(|_| !self.hears_no_master), now);
+        self.meter.observe(&beat, disk, (!self.hears_no_master).then_some(goal), now);
         beat.catch_up = Some(self.meter.report());
         CatchUp::of(&beat)
     }

@@ -52,7 +52,7 @@ fn base(agreed: bool) -> Base {
         base_hash: wire::put_chain(built.base_hash),
         cut_seq: cut.0,
         cut_chain: wire::put_chain(first.tip().chain),
-        block_root: wire::encode_block_root(Some(blocks.root()).filter(|_| agreed)),
+        block_root: wire::encode_block_root(agreed.then_some(blocks.root())),
         ..Default::default()
     };
     Base { bytes, blocks, record }
