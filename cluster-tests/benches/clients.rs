@@ -185,7 +185,7 @@ fn many_clients(plan: &Plan) -> Value {
             ratio(&figures[1], &figures[0])
         });
         let ratios: Vec<f64> = ratios.collect();
-        let old = ratios.get(1).map(|old| format!(", old {old:.2}")).unwrap_or_default();
+        let old = ratios.get(1).map_or_default(|old| format!(", old {old:.2}"));
         println!(
             "{workload}, {BUSY} busy of {CONNECTED} clients: {:.2} of 16 clients{old}  0.8",
             ratios[0]

@@ -34,7 +34,7 @@ fn timed(command: &mut Command) -> (f64, String) {
     let took = began.elapsed().as_secs_f64();
     let talk = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{command:?}: {talk}");
-    (took, String::from_utf8_lossy(&output.stdout).into_owned())
+    (took, String::from_utf8_lossy_owned(output.stdout))
 }
 
 fn ours(args: &[&str]) -> Command {

@@ -51,7 +51,7 @@ fn row(cluster: &InvitedCluster, step: &str, took_s: f64, commit_ms: Option<f64>
         let of = |pid| large::memory_mib(pid, key).expect("read the memory of a node");
         cluster.node_pids().into_iter().map(of).fold(0.0, f64::max)
     });
-    let commit = commit_ms.map(|ms| format!(", slowest commit {ms:.0} ms")).unwrap_or_default();
+    let commit = commit_ms.map_or_default(|ms| format!(", slowest commit {ms:.0} ms"));
     println!(
         "{step:<26} {took_s:6.1} s, up to {peak_mib:4.0} MiB and then {after_mib:4.0}{commit}"
     );

@@ -93,7 +93,7 @@ fn rsync_bytes(old: &Path, new: &Path, copy: &Path) -> Option<u64> {
         .output_within(WORK_LIMIT)
         .ok()
         .filter(|output| output.status.success())?;
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
+    let text = String::from_utf8_lossy_owned(output.stdout);
     let line = text.lines().find_map(|line| line.strip_prefix("Literal data:"))?;
     let digits: String = line.chars().filter(char::is_ascii_digit).collect();
     digits.parse().ok()

@@ -159,7 +159,7 @@ fn measure(file: &Path, commit_bytes: Option<usize>, before_s: f64, give_up_s: f
         writer.commits
     };
     let elections = epoch(&cluster) - epoch_before;
-    let bulk = bulk.map(&mut stop).unwrap_or_default();
+    let bulk = bulk.map_or_default(&mut stop);
     let small = stop(small);
     drop(proxy);
     cluster.finish();

@@ -404,8 +404,8 @@ impl Cluster {
         let output = self.shell(line).output_in_time().expect("run a shell");
         Ctl {
             code: output.status.code(),
-            stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
-            stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
+            stdout: String::from_utf8_lossy_owned(output.stdout),
+            stderr: String::from_utf8_lossy_owned(output.stderr),
         }
     }
 
@@ -427,7 +427,7 @@ impl Cluster {
 
     fn ctl_of<'a>(&self, nodes: impl Iterator<Item = &'a Node>, verb: &[&str]) -> Ctl {
         let peers: Vec<String> = nodes.map(|node| node.peer.to_string()).collect();
-        let outside = self.net.as_ref().map(|net| net.command(net.outside())).unwrap_or_default();
+        let outside = self.net.as_ref().map_or_default(|net| net.command(net.outside()));
         let certificate = self.certificate.as_deref().unwrap_or(Path::new(""));
         let output = command_on(&outside, &packmaster())
             .env("PACKMASTER_TLS", certificate)
@@ -439,8 +439,8 @@ impl Cluster {
             .expect("run ctl");
         Ctl {
             code: output.status.code(),
-            stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
-            stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
+            stdout: String::from_utf8_lossy_owned(output.stdout),
+            stderr: String::from_utf8_lossy_owned(output.stderr),
         }
     }
 
@@ -531,7 +531,7 @@ fn log_tail(path: &Path) -> String {
         Ok(bytes)
     };
     match read() {
-        Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
+        Ok(bytes) => String::from_utf8_lossy_owned(bytes),
         Err(error) => format!("(cannot read the log: {error})"),
     }
 }

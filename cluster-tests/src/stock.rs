@@ -52,7 +52,7 @@ pub fn old(version: &str) -> Old {
     });
     let path = path.unwrap_or_else(|error| panic!("no Durus {version}: {error:#}"));
     // Python 2.7, if this user has installed one with pyenv.
-    let home = env::var_os("HOME").map(PathBuf::from).unwrap_or_default();
+    let home = env::var_os("HOME").map_or_default(PathBuf::from);
     let versions = fs::read_dir(home.join(".pyenv/versions")).into_iter().flatten().flatten();
     let oldest = versions
         .filter(|entry| entry.file_name().to_string_lossy().starts_with("2.7"))
@@ -191,7 +191,7 @@ fn output_of(command: &mut Command) -> Result<String> {
     let program = command.get_program().display().to_string();
     let output =
         command.output_within(wait::LONG_LIMIT).with_context(|| format!("run {program}"))?;
-    let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
+    let stdout = String::from_utf8_lossy_owned(output.stdout);
     let stderr = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "{command:?} failed, {}:\n{stdout}{stderr}", output.status);
     Ok(stdout)

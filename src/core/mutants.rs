@@ -578,15 +578,9 @@ mod switch {
 
     /// Runs a function with one rule broken on this thread. Also returns how often the switch was reached.
     pub fn with<T>(mutant: Mutant, run: impl FnOnce() -> T) -> (T, u64) {
-        struct Off;
-        impl Drop for Off {
-            fn drop(&mut self) {
-                ON.set(None);
-            }
-        }
         ON.set(Some(mutant));
         REACHED.set(0);
-        let _off = Off;
+        let _off = std::mem::DropGuard::new((), |()| ON.set(None));
         let result = run();
         (result, REACHED.get())
     }

@@ -73,7 +73,7 @@ pub fn duration(text: &str) -> Result<Duration, ParseError> {
     if pieces().any(|piece| piece == b"M") {
         let with = |unit: &'static str| {
             let pieces = pieces().map(|piece| if piece == b"M" { unit.as_bytes() } else { piece });
-            String::from_utf8_lossy(&pieces.collect::<Vec<_>>().concat()).into_owned()
+            String::from_utf8_lossy_owned(pieces.collect::<Vec<_>>().concat())
         };
         return Err(ParseError::MinutesOrMonths {
             text_as_minutes: with("min"),

@@ -6,7 +6,6 @@
 
 use std::borrow::Cow;
 use std::cell::{Cell, RefCell};
-use std::convert::Infallible;
 use std::panic::resume_unwind;
 
 use bytes::{Buf, Bytes};
@@ -55,7 +54,7 @@ impl ReplayLog {
 impl Flavor for &mut ReplayLog {
     type Output = ();
     type PushError = BufferFull;
-    type FinalizeError = Infallible;
+    type FinalizeError = !;
 
     #[inline]
     fn try_extend(&mut self, data: &[u8]) -> Result<(), BufferFull> {
@@ -75,12 +74,12 @@ impl Flavor for &mut ReplayLog {
         self.try_extend(&[byte])
     }
 
-    fn finalize(self) -> Result<(), Infallible> {
+    fn finalize(self) -> Result<(), !> {
         Ok(())
     }
 }
 
-pub type DecodeError = DeserializerError<UnexpectedEnd, Infallible>;
+pub type DecodeError = DeserializerError<UnexpectedEnd, !>;
 
 /// Decodes the first value, and removes it from `bytes`.
 pub fn decode_next<T: DeserializeOwned>(bytes: &mut Bytes) -> Result<T, DecodeError> {

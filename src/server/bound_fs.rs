@@ -105,7 +105,7 @@ impl BoundPath {
 
     pub(crate) fn join(&self, name: impl AsRef<Path>) -> BoundPath {
         let name = name.as_ref();
-        let is_empty = name.as_os_str().is_empty();
+        let is_empty = name.is_empty();
         let path = if is_empty { self.path.clone() } else { self.path.join(name) };
         BoundPath { path, descriptor: self.descriptor.clone() }
     }

@@ -14,7 +14,7 @@ use packmaster_core::storage::DiskError;
 
 /// The directory of `path`, which is `.` for a bare file name.
 pub fn parent(path: &Path) -> &Path {
-    path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
+    path.parent().filter(|dir| !dir.is_empty()).unwrap_or(Path::new("."))
 }
 
 /// The cargo profile of this build: `debug`, `release` or `dist`.

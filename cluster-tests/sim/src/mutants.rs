@@ -172,7 +172,7 @@ fn noting_panics<T>(run: impl FnOnce() -> T) -> (T, String) {
             if !NOTING.get() {
                 return before(info);
             }
-            let at = info.location().map(|at| at.file().to_string()).unwrap_or_default();
+            let at = info.location().map_or_default(|at| at.file().to_string());
             PANICKED_AT.set(at);
         }));
     });

@@ -23,7 +23,7 @@ fn check(config: &Config, text: &str, overrides: &[String]) {
     assert!(config.members.iter().any(|member| member.may_be_master));
     assert!(config.members.iter().all(|member| member.id.0 != 0 && !member.name.is_empty()));
     assert!(config.keep_generations > 0 && config.limits.clients.clients_max > 0);
-    assert!(!config.cluster.is_empty() && !config.data.as_os_str().is_empty());
+    assert!(!config.cluster.is_empty() && !config.data.is_empty());
     let addresses = [&config.listen.peer, &config.listen.http];
     let members = config.members.iter().flat_map(|it| [&it.peer, &it.http]);
     let clients = config.listen.durus.iter().filter_map(|address| match address {

@@ -40,7 +40,7 @@ fn inviting() -> Inviting {
 }
 
 pub fn run(bytes: &[u8]) {
-    let wrapped = Token::decode(bytes).map(|token| token::encode(&token)).unwrap_or_default();
+    let wrapped = Token::decode(bytes).map_or_default(|token| token::encode(&token));
     for token in [&String::from_utf8_lossy(bytes), &*wrapped].into_iter().flat_map(token::decode) {
         for name in [&token.cluster, &token.issuer, &token.name] {
             assert!(

@@ -16,7 +16,7 @@ enum Export {
 
 fn released() -> BTreeSet<Export> {
     let lines = include_str!("../../released.txt").lines();
-    let links = lines.filter_map(|line| line.strip_prefix('[')?.strip_suffix(']')?.split_once('@'));
+    let links = lines.filter_map(|line| line.strip_circumfix('[', ']')?.split_once('@'));
     let export = |(kind, path): (&str, &str)| match kind {
         "mod" => Export::Module(path.to_owned()),
         _ => Export::Item(path.to_owned()),

@@ -52,7 +52,7 @@ impl Visit<'_> for ProcPaths {
     fn visit_lit(&mut self, literal: &Lit) {
         let text = match literal {
             Lit::Str(text) => text.value(),
-            Lit::ByteStr(bytes) => String::from_utf8_lossy(&bytes.value()).into_owned(),
+            Lit::ByteStr(bytes) => String::from_utf8_lossy_owned(bytes.value()),
             Lit::CStr(text) => text.value().to_string_lossy().into_owned(),
             _ => return,
         };

@@ -212,7 +212,7 @@ impl SystemdUnit {
         let error = String::from_utf8_lossy(&output.stderr);
         let line = arguments.join(" ");
         ensure!(output.status.success(), "`systemctl {line}` has failed: {}", error.trim());
-        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+        Ok(String::from_utf8_lossy_owned(output.stdout))
     }
 
     pub fn state(&self) -> Result<UnitState> {

@@ -51,7 +51,7 @@ pub fn run(verb: Verb) -> ExitCode {
         Verb::List(args) => ("list", args, false),
         Verb::Verify(args) => ("verify", args, true),
     };
-    let place = args.archive.strip_prefix("archive:").unwrap_or(&args.archive);
+    let place = args.archive.trim_prefix("archive:");
     let inventory = read_inventory(place, &args.identity, reads_all);
     match (&inventory, args.output) {
         (Ok(inventory), ReplicateOutputFormat::Text) => {

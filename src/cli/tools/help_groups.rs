@@ -18,7 +18,7 @@ pub fn with_grouped_help(command: Command, groups: &[Group], width: usize) -> Co
         let mut section = format!("   -- {heading} --\n");
         for name in *names {
             let listed = command.find_subcommand(name).expect("a group names an existing command");
-            let about = listed.get_about().map(ToString::to_string).unwrap_or_default();
+            let about = listed.get_about().map_or_default(ToString::to_string);
             section +=
                 &wrap::indented(&format!("  {name:name_width$}  {about}"), name_width + 4, width);
         }

@@ -362,8 +362,8 @@ fn parse_archive_location(text: &str) -> Option<String> {
         let bucket = rest.split('/').next().unwrap_or_default();
         !bucket.is_empty() && !bucket.contains(':') && !rest.contains(['@', '?', '#'])
     };
-    let text = text.strip_prefix("archive:").unwrap_or(text);
-    let text = text.strip_prefix("file://").unwrap_or(text);
+    let text = text.trim_prefix("archive:");
+    let text = text.trim_prefix("file://");
     let place = text.trim_end_matches('/');
     let is_place = text.is_empty()
         || place.starts_with('/')

@@ -221,7 +221,7 @@ fn parse_one_file(disk: &dyn Disk, name: &str) -> Result<(IdentityFile, bool), I
     }
     // If the checksummed copy is damaged, use the readable lines. The copy's line is the only one with tabs.
     let text = copy.unwrap_or_else(|| {
-        let text = String::from_utf8_lossy(&bytes).into_owned();
+        let text = String::from_utf8_lossy_owned(bytes);
         text.split_inclusive('\n').filter(|line| !line.contains('\t')).collect()
     });
     let identity: IdentityFile = toml::from_str(&text).map_err(|error| damaged(error.message()))?;

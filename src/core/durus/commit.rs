@@ -251,7 +251,7 @@ impl CommitChecker {
             let id = self.commit_ids_in_order.binary_search_by_key(&seq, |(at, _)| *at);
             let oids = self.changes.binary_search_by_key(&seq, |(at, _)| *at);
             let id = id.map_or(CommitId::NONE, |nth| self.commit_ids_in_order[nth].1);
-            (id, oids.map(|nth| self.changes[nth].1.clone()).unwrap_or_default())
+            (id, oids.map_or_default(|nth| self.changes[nth].1.clone()))
         }))
     }
 

@@ -209,8 +209,7 @@ impl OidPool {
 
     /// Sets the only removed objects that clients may still have. None means that all were told of the last pack.
     pub fn set_still_cached_oids(&mut self, cached: Option<RoaringTreemap>) {
-        let still =
-            cached.as_ref().map(|cached| &self.skipped_cached_oids & cached).unwrap_or_default();
+        let still = cached.as_ref().map_or_default(|cached| &self.skipped_cached_oids & cached);
         self.holes.give_back(&self.skipped_cached_oids - &still);
         self.skipped_cached_oids = still;
         self.still_cached_oids = cached;

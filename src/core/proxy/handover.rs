@@ -145,7 +145,7 @@ impl Proxy {
     /// returns.
     pub fn check_at_rest(&self) -> Result<(), HandoverError> {
         self.enrollment.feed_position.ok_or(HandoverError::NotServing)?;
-        self.has_no_pending_work().then_some(()).ok_or(HandoverError::Busy)
+        self.has_no_pending_work().ok_or(HandoverError::Busy)
     }
 
     /// Every client, with the bytes that it has sent and that no session has received yet.

@@ -194,7 +194,7 @@ impl Driver {
         let log = MemLog::new(
             convert::hard_state_to_raft(&hard_state),
             members.clone(),
-            snapshot.as_ref().map(convert::snapshot_to_raft).unwrap_or_default(),
+            snapshot.as_ref().map_or_default(convert::snapshot_to_raft),
             entries.iter().map(convert::entry_to_raft).collect(),
         );
         let config = raft_config(id.0, applied_index, election_ticks);

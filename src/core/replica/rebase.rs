@@ -206,7 +206,7 @@ pub fn file_at<'a>(
         }
     }
     let meta = oldest.ok_or_else(|| SourceError::Lost("the source has no file".to_owned()))?;
-    let time = rfc3339(meta.time_us).map(|time| format!(" of {time}")).unwrap_or_default();
+    let time = rfc3339(meta.time_us).map_or_default(|time| format!(" of {time}"));
     Err(ReplicaError::Refused(format!("the oldest available state is seq {}{time}", meta.seq)))
 }
 

@@ -135,7 +135,7 @@ fn encode_commit(commit: &ForwardedCommit) -> pb::Commit {
 }
 
 fn encode_touched_oids(touched: Option<&RoaringTreemap>) -> Bytes {
-    touched.map(encode_oid_set).unwrap_or_default()
+    touched.map_or_default(encode_oid_set)
 }
 
 fn decode_touched_oids(has: bool, bytes: &[u8]) -> Result<Option<RoaringTreemap>, WireError> {

@@ -41,7 +41,7 @@ const MANTISSA_BITS: u32 = 8;
 
 fn encode_entry(offset: u64, len: u64) -> u64 {
     assert!(offset >> OFFSET_BITS == 0, "a record at offset {offset} is beyond 1 PiB");
-    let exponent = u64::from((u64::BITS - len.leading_zeros()).saturating_sub(MANTISSA_BITS));
+    let exponent = u64::from(len.bit_width().saturating_sub(MANTISSA_BITS));
     (((exponent << MANTISSA_BITS) | (len >> exponent)) << OFFSET_BITS) | offset
 }
 

@@ -192,9 +192,8 @@ impl BlockChecksumTable {
 
     pub fn known_end_offset(&self) -> u64 {
         let words = self.whole_block_bitmap.iter().enumerate().rev().find(|(_, word)| **word != 0);
-        let whole = words.map_or(0, |(nth, word)| {
-            (nth as u64 * 64 + u64::from(64 - word.leading_zeros())) * CHECK_BLOCK
-        });
+        let whole = words
+            .map_or(0, |(nth, word)| (nth as u64 * 64 + u64::from(word.bit_width())) * CHECK_BLOCK);
         self.partial_sums.last_key_value().map_or(0, |(_, piece)| piece.end).max(whole)
     }
 

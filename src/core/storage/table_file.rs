@@ -153,7 +153,7 @@ pub(super) fn read(disk: &dyn Disk, data: &str) -> Result<Option<SavedChecksumTa
 
 /// The saved checksums of a data file, by block: None where the table is damaged. Empty if there is no table.
 pub fn sums(disk: &dyn Disk, data: &str) -> Result<Vec<Option<u32>>, DiskError> {
-    Ok(read(disk, data)?.map(|saved| saved.sums).unwrap_or_default())
+    Ok(read(disk, data)?.map_or_default(|saved| saved.sums))
 }
 
 impl SavedChecksumTable {

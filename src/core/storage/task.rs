@@ -33,7 +33,7 @@ pub const CURRENT: &str = "current.durus";
 
 /// The generation in a data file's name: "g00000012.durus" or "g00000012-89abcdef.durus".
 pub fn generation_of(name: &str) -> Option<Generation> {
-    let digits = name.strip_prefix('g')?.strip_suffix(".durus")?;
+    let digits = name.strip_circumfix('g', ".durus")?;
     let digits = digits.split('-').next().filter(|digits| digits.len() >= 8)?;
     digits.parse().ok().map(Generation)
 }

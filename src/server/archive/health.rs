@@ -212,7 +212,7 @@ impl ArchiveHealthTracker {
         let gap = ranges.windows(2).rev().find_map(|pair| gap(&pair[0], &pair[1]));
         let gap = gap.map(|(last, first)| format!("between {} and {}", point(last), point(first)));
         let mut report = self.lock_report();
-        report.incomplete = fault.map(|fault| shortened(fault)).unwrap_or_default();
+        report.incomplete = fault.map_or_default(|fault| shortened(fault));
         report.gap = gap.unwrap_or_default();
         if is_of_all
             && let Some((oldest, range)) = review.listing.folders.first().zip(ranges.first())

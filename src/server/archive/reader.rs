@@ -157,7 +157,7 @@ impl Reader {
     }
 
     pub fn chosen_folder_summary(&self) -> PieceSummary {
-        self.chosen_folder().map(|folder| folder.summary().clone()).unwrap_or_default()
+        self.chosen_folder().map_or_default(|folder| folder.summary().clone())
     }
 
     pub fn chosen_folder_name(&self) -> Option<FolderName> {

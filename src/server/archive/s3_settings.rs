@@ -146,7 +146,7 @@ impl AwsVariables {
         };
         let pem = std::fs::read(path);
         let pem = pem.map_err(|error| format!("cannot read AWS_CA_BUNDLE, {path}: {error}"))?;
-        let pem = pem.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&pem);
+        let pem = pem.trim_prefix(b"\xef\xbb\xbf");
         let roots = Certificate::from_pem_bundle(pem).unwrap_or_default();
         if roots.is_empty() {
             return Err(format!("AWS_CA_BUNDLE, {path}, has no certificate in PEM format"));

@@ -579,13 +579,13 @@ fn refresh_listing_from_head(listing: &mut ArchiveListing) -> Result<bool> {
 
 fn other_database_error(summary: &PieceSummary) -> WriteError {
     let cluster = summary.cluster.as_deref().map(packmaster_core::admin::render::shell::printable);
-    let owner = cluster.map(|name| format!(", that of the cluster {name}")).unwrap_or_default();
+    let owner = cluster.map_or_default(|name| format!(", that of the cluster {name}"));
     WriteError::OtherDatabase(format!("the archive holds another database{owner}"))
 }
 
 fn why_not(newest: &Folder, relation: FileToFolderRelation, is_other_cluster: bool) -> String {
     let last = newest.last_known_piece().1.last_transaction().map(words::point);
-    let end = last.map(|last| format!(", which ends with {last}")).unwrap_or_default();
+    let end = last.map_or_default(|last| format!(", which ends with {last}"));
     match relation {
         _ if is_other_cluster => format!("another cluster has written the archive{end}"),
         Older => format!("the replica is an older copy than the archive{end}"),

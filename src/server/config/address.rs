@@ -80,7 +80,7 @@ impl fmt::Display for DurusAddress {
 pub fn host_and_port(address: &str) -> Option<(&str, u16)> {
     let (host, port) = address.rsplit_once(':')?;
     let port = port.parse().ok().filter(|port| *port > 0)?;
-    let host = match host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
+    let host = match host.strip_circumfix('[', ']') {
         Some(inner) => inner,
         // An IPv6 address without brackets is ambiguous.
         None if host.contains([':', '[', ']']) => return None,

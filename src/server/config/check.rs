@@ -31,7 +31,7 @@ impl RawConfig {
             let known = names.join(", ");
             bad_key("node", format!("there is no member {:?}; the members are {known}", self.node))
         })?;
-        if self.data.as_os_str().is_empty() {
+        if self.data.is_empty() {
             return Err(bad_key("data", "is empty: name the directory for this node's files"));
         }
         check_durability(self.durability.as_deref().unwrap_or("majority"))?;
@@ -164,8 +164,7 @@ pub(super) fn check_tls(raw: RawTls) -> Result<Tls> {
     let has_files = ca.is_some() || cert.is_some() || key.is_some();
     let required = |name: &str, path: Option<PathBuf>| {
         let why = "is missing: name the PEM file. `packmaster cert` creates all three files";
-        path.filter(|path| !path.as_os_str().is_empty())
-            .ok_or_else(|| bad_key(format!("tls.{name}"), why))
+        path.filter(|path| !path.is_empty()).ok_or_else(|| bad_key(format!("tls.{name}"), why))
     };
     let files = || -> Result<PemFilePaths> {
         Ok(PemFilePaths {
@@ -224,7 +223,7 @@ pub(super) fn check_unix_permissions(raw: RawUnix) -> Result<UnixSocketPermissio
 }
 
 fn check_ctl_socket(raw: RawCtl) -> Result<CtlSocketConfig> {
-    let path = raw.socket.filter(|path| !path.as_os_str().is_empty());
+    let path = raw.socket.filter(|path| !path.is_empty());
     if path.as_ref().is_some_and(|path| !path.is_absolute()) {
         let why = "must be a path that begins with /, such as /run/packmaster/ctl.sock";
         return Err(bad_key("ctl.socket", why));

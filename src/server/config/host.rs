@@ -136,7 +136,7 @@ impl Config {
                 let file = file.display();
                 found.push(Wrong(format!("log.file: {file} is a directory: name a file in it")));
             }
-            let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty());
+            let dir = file.parent().filter(|dir| !dir.is_empty());
             if let Some(dir) = dir.filter(|dir| !dir.is_dir()) {
                 let dir = dir.display();
                 found.push(Wrong(format!(

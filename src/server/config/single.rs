@@ -148,7 +148,7 @@ pub fn build_raw_config(options: &SingleNodeArgs) -> Result<RawConfig, ConfigErr
 }
 
 /// For Python, and so for stock Durus, an empty host means all IPv4 addresses.
-pub fn parse_listen_host(given: &str) -> Result<String, std::convert::Infallible> {
+pub fn parse_listen_host(given: &str) -> Result<String, !> {
     Ok(if given.is_empty() { "0.0.0.0" } else { given }.to_owned())
 }
 

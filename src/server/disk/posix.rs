@@ -173,7 +173,7 @@ impl PosixDisk {
         flock(&file, &path, "another packmaster node runs in this directory")?;
         let bound = bound.map(|bound| self.shared.bound.get_or_init(|| bound));
         bound.into_iter().for_each(bound_fs::register);
-        Ok(DirLock { file, bound: bound.map(Arc::downgrade).unwrap_or_default() })
+        Ok(DirLock { file, bound: bound.map_or_default(Arc::downgrade) })
     }
 
     /// Like `lock`, but writes nothing, so it works on a read-only disk. None if nobody has ever locked the directory.
@@ -252,7 +252,7 @@ impl PosixDisk {
             return Err(io::Error::other(why));
         }
         self.make_dirs(&root, &root)?;
-        if let Some(parent) = self.root.parent().filter(|parent| !parent.as_os_str().is_empty()) {
+        if let Some(parent) = self.root.parent().filter(|parent| !parent.is_empty()) {
             self.sync_one_dir(bound_fs::path_for_use(parent)).map_err(|(_, error)| error)?;
         }
         Ok(root)

@@ -292,7 +292,7 @@ impl Issuer {
     pub fn list(&self) -> Result<Vec<InvitationRow>> {
         let listed = |invitation: &Invitation| InvitationRow {
             name: invitation.name.clone(),
-            role: entry::Role::try_from(invitation.role).map(role_name).unwrap_or_default(),
+            role: entry::Role::try_from(invitation.role).map_or_default(role_name),
             state: invitation.state_name(unix_time_s()).to_owned(),
             expires: invitation.expiry_rfc3339(),
             asked_by: invitation.asked_by.clone(),

@@ -173,9 +173,8 @@ impl Records {
             return;
         }
         let text = std::fs::read_to_string(&path).unwrap_or_default();
-        let named_after = |start: &str| {
-            EnrolmentDirectory::new(text.strip_prefix(start)?.strip_suffix('\n')?.as_ref()).ok()
-        };
+        let named_after =
+            |start: &str| EnrolmentDirectory::new(text.strip_circumfix(start, '\n')?.as_ref()).ok();
         let end = match (named_after(REPLACED_TEXT), named_after(MOUNTED_OVER_TEXT)) {
             (Some(copy), _) => {
                 self.has_outdated_removal = self.former_place.as_ref().is_some_and(|former| {

@@ -127,7 +127,7 @@ impl CertificateWatch {
             return CertificateChange::Nothing;
         }
         self.stamp_at_last_load = now;
-        let unused = self.keys.reload().err().map(|error| error.to_string()).unwrap_or_default();
+        let unused = self.keys.reload().err().map_or_default(|error| error.to_string());
         let is_known = !unused.is_empty() && unused == self.load_error && !is_forced;
         self.load_error = unused;
         match &self.load_error[..] {

@@ -19,7 +19,7 @@ pub fn check_new_addresses(
     saved: Option<&Config>,
     check: ListenCheck,
 ) -> anyhow::Result<()> {
-    let known = saved.map(listen_addresses).unwrap_or_default();
+    let known = saved.map_or_default(listen_addresses);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     for (key, address) in listen_addresses(new).into_iter().filter(|entry| !known.contains(entry)) {
         let result: Result<(), BindError> = match (check, &address) {

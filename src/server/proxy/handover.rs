@@ -9,7 +9,6 @@
 //!
 //! After a failure before `exec`, the old program continues, and no client has lost anything.
 
-use std::convert::Infallible;
 use std::ffi::{CString, OsStr, OsString};
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, IoSlice, IoSliceMut, Read, Seek, Write};
@@ -308,7 +307,7 @@ impl HandoverSender {
 
 /// Executes the program by the name with which it was started, since the running file may have been replaced.
 /// `Command::exec` would leave SIGPIPE fatal after a failure.
-fn exec_new_program(packed: OwnedFd) -> io::Result<Infallible> {
+fn exec_new_program(packed: OwnedFd) -> io::Result<!> {
     let others = std::env::vars_os().filter(|(name, _)| name != HANDOVER_ENV_VAR);
     let variables = others
         .chain([(HANDOVER_ENV_VAR.into(), TAKEOVER_MODE.into())])

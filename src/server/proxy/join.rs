@@ -1,6 +1,5 @@
 //! `packmaster proxy --join`: gets a certificate, writes a configuration, and executes `packmaster proxy --config`.
 
-use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 
 use packmaster_core::admin::render::shell::quoted;
@@ -22,7 +21,7 @@ pub fn join(
     data: Option<&Path>,
     listen: &[String],
     more: &[String],
-) -> Result<Infallible, EnrolmentError> {
+) -> Result<!, EnrolmentError> {
     if token.role() != Role::Proxy {
         return refuse(format!(
             "this token is for a {}: use it with `packmaster join`, or get a token for a proxy with `packmaster invite \

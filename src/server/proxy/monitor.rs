@@ -122,7 +122,7 @@ impl ProxyStatusServer {
         home: Option<EnrolmentDirectory>,
         handover: Arc<HandoverSender>,
     ) -> io::Result<()> {
-        let suffix = home.map(|home| findable::name_suffix(home.path())).unwrap_or_default();
+        let suffix = home.map_or_default(|home| findable::name_suffix(home.path()));
         let name =
             SocketAddr::from_abstract_name(format!("{STATUS_SOCKET_PREFIX}{:016x}{suffix}", id.0))?;
         let listener = bind::unix(UnixListener::bind_addr(&name)?)?;

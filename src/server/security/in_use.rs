@@ -100,7 +100,7 @@ impl ReloadableTlsCredentials {
             }
             if let Err(error) = check_peer_certificate(&keys, chain, is_member, UnixTime::now()) {
                 let whose = chain.first().and_then(|certificate| Identity::of(certificate).ok());
-                let whose = whose.map(|identity| format!("{identity}: ")).unwrap_or_default();
+                let whose = whose.map_or_default(|identity| format!("{identity}: "));
                 return whose + &words::describe_tls_error(&error);
             }
             checked_by = Some(keys);

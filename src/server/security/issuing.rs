@@ -338,7 +338,7 @@ impl Authority {
     /// Revokes certificates by their serial numbers in hexadecimal. Writes nothing if all are revoked already.
     pub(crate) fn revoke_hex_serials(&self, serials: &[String]) -> Result<()> {
         let list = TrustBundle::read(&self.directory)?.revocation_lists.pop();
-        let known = list.map(|list| list.serials).unwrap_or_default();
+        let known = list.map_or_default(|list| list.serials);
         let serials = serials.iter().filter_map(|serial| HEXLOWER.decode(serial.as_bytes()).ok());
         let serials = BTreeSet::from_iter(serials);
         if serials.is_subset(&known) { Ok(()) } else { self.revoke_serials(&serials).map(drop) }

@@ -1,7 +1,6 @@
 //! TLS for tools that connect to a peer port, such as `ctl`.
 
 use crate::errln;
-use std::convert::Infallible;
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::os::unix::net::UnixStream;
@@ -23,7 +22,7 @@ pub struct TlsOption {
 }
 
 /// Parses the directory. Also accepts an empty text, since the variable may be set but empty.
-fn parse_directory(text: &str) -> Result<PathBuf, Infallible> {
+fn parse_directory(text: &str) -> Result<PathBuf, !> {
     Ok(text.into())
 }
 
@@ -39,7 +38,7 @@ impl TlsOption {
     }
 
     pub fn directory(&self) -> Option<&Path> {
-        self.directory.as_deref().filter(|directory| !directory.as_os_str().is_empty())
+        self.directory.as_deref().filter(|directory| !directory.is_empty())
     }
 }
 

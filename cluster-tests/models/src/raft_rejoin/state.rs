@@ -23,7 +23,7 @@ impl Log {
     pub const LEN_MAX: u8 = 7;
 
     pub fn len(self) -> u8 {
-        (64 - self.0.leading_zeros()).div_ceil(ENTRY_BITS) as u8
+        self.0.bit_width().div_ceil(ENTRY_BITS) as u8
     }
 
     pub fn is_empty(self) -> bool {

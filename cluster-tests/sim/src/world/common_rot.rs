@@ -302,8 +302,7 @@ impl World {
                 let status = self
                     .running_data_nodes()
                     .first()
-                    .map(|node| self.asked_status(*node))
-                    .unwrap_or_default();
+                    .map_or_default(|node| self.asked_status(*node));
                 panic!(
                     "violated {violated}; {} {};{}",
                     status["summary"],

@@ -150,7 +150,7 @@ impl World {
             unit: format!("packmaster-n{}", node + 1),
             ..Default::default()
         };
-        self.options.operator.map(service).unwrap_or_default()
+        self.options.operator.map_or_default(service)
     }
 
     pub(super) fn follow_bytes(&self) -> u64 {
@@ -335,7 +335,7 @@ impl World {
         self.trace.line(format_args!(
             "n{} dies{}",
             node + 1,
-            lost.map(|lost| format!(" by a power failure: {lost}")).unwrap_or_default()
+            lost.map_or_default(|lost| format!(" by a power failure: {lost}"))
         ));
         self.look(node);
         for peer in (0..self.hosts.len()).filter(|peer| *peer != node) {

@@ -6,7 +6,7 @@ use packmaster_proto::control::peer_message::Kind as Message;
 
 /// The kind of a message, without its content.
 pub(super) fn kind(message: &PeerMessage) -> String {
-    let text = message.kind.as_ref().map(|kind| format!("{kind:?}")).unwrap_or_default();
+    let text = message.kind.as_ref().map_or_default(|kind| format!("{kind:?}"));
     text.split('(').next().unwrap_or_default().to_string()
 }
 

@@ -35,7 +35,7 @@ impl StalledBackup {
     fn finish(mut self) -> Result<usize, String> {
         let output = self.process.output_in_time().unwrap();
         if !output.status.success() {
-            return Err(String::from_utf8_lossy(&output.stderr).into_owned());
+            return Err(String::from_utf8_lossy_owned(output.stderr));
         }
         Ok(chaincheck::check(&[self.first_bytes, output.stdout].concat()).unwrap().commits())
     }

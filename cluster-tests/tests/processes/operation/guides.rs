@@ -67,7 +67,7 @@ pub fn block(document: &str, after: &str) -> String {
     let mut paragraphs = rest.split("\n\n").skip(1);
     let code = paragraphs.find(|text| text.starts_with("    ") || text.starts_with("```"));
     let lines = code.expect("a block of code").lines().filter(|line| !line.starts_with("```"));
-    Vec::from_iter(lines.map(|line| line.strip_prefix("    ").unwrap_or(line))).join("\n")
+    Vec::from_iter(lines.map(|line| line.trim_prefix("    "))).join("\n")
 }
 
 /// A command that runs in a terminal of its own until it is stopped.

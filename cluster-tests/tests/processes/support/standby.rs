@@ -78,7 +78,7 @@ impl Standby {
         let output =
             self.command(Path::new("sh")).args(["-c", &line]).arg(packmaster()).output_in_time();
         let output = output.expect("run a shell");
-        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        let text = String::from_utf8_lossy_owned([output.stdout, output.stderr].concat());
         Typed { code: output.status.code(), text }
     }
 

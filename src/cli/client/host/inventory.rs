@@ -305,7 +305,7 @@ fn entry_of_process(role: Role, listener: Listener) -> Entry {
         .or_else(reported)
         .filter(|hint| listener.confirms(hint));
     let distance = if home.is_none() && pid.is_none() { Distance::Foreign } else { Distance::Host };
-    let entry = home.map(Entry::read).unwrap_or_default();
+    let entry = home.map_or_default(Entry::read);
     Entry { role: Some(role), pid, socket, distance, listener: Some(listener), ..entry }
 }
 

@@ -216,7 +216,7 @@ pub(in crate::ctl) fn run(
         Verb::Add(AddArgs { common, peer, role }) => {
             let (node, dry_run, reason) = common.node_dry_run_and_reason();
             let peer = peer.clone().unwrap_or_default();
-            let role = role.map(cli_value_name).unwrap_or_default();
+            let role = role.map_or_default(cli_value_name);
             let add = admin::AddMember { node, peer, dry_run, role, reason };
             let reply = request(client, Request::AddMember(add), common.wait)?;
             let goal = WaitGoal::new("is a member and in sync");

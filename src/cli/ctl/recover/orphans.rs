@@ -106,7 +106,7 @@ fn fetch_all_orphans(client: &Client) -> Result<(Vec<OrphanFileOnNode>, Vec<Stri
 
 impl OrphanFileOnNode {
     fn file_name(&self) -> &str {
-        self.file_path.strip_prefix(ORPHANS_DIRECTORY).unwrap_or(&self.file_path)
+        self.file_path.trim_prefix(ORPHANS_DIRECTORY)
     }
 
     fn is_forked_file(&self) -> bool {
@@ -206,7 +206,7 @@ fn list_orphans(client: &Client) -> Result<CtlOutput, Failure> {
 
 /// The file with this name, with its header. If several nodes have it, their copies are equal.
 fn find(client: &Client, name: &str) -> Result<OrphanFileOnNode, Failure> {
-    let wanted = name.strip_prefix(ORPHANS_DIRECTORY).unwrap_or(name);
+    let wanted = name.trim_prefix(ORPHANS_DIRECTORY);
     let (orphans, troubles) = fetch_all_orphans(client)?;
     let Some(orphan) = orphans.into_iter().find(|orphan| orphan.file_name() == wanted) else {
         let unreachable = String::from_iter(troubles.iter().map(|trouble| format!("\n{trouble}")));

@@ -160,7 +160,7 @@ fn plan_from_file_or_archive(
     args: &Args,
     interrupt: &InterruptGuard,
 ) -> Result<PreparedRestore, Failure> {
-    let place = from.strip_prefix("archive:").unwrap_or(from);
+    let place = from.trim_prefix("archive:");
     let moment = args.at.requested_moment();
     let is_pipe = pipe::is_pipe(from);
     if !is_pipe && place == from && !place.contains("://") && !Path::new(place).is_dir() {

@@ -180,8 +180,7 @@ impl ClientHistory {
                 });
             }
             ClientJournalLine::Send { at, tag } => {
-                let book_states_read =
-                    self.reads.last().map(|read| read.seen.clone()).unwrap_or_default();
+                let book_states_read = self.reads.last().map_or_default(|read| read.seen.clone());
                 self.commits.push(RecordedCommit {
                     tag,
                     sent_at: at,

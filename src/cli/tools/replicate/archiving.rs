@@ -92,7 +92,7 @@ impl Archiver {
         may_start_new_timeline: bool,
         verify_all: bool,
     ) -> anyhow::Result<Archiver> {
-        let place = place.strip_prefix("archive:").unwrap_or(place);
+        let place = place.trim_prefix("archive:");
         let mut writer = Writer::new(archive::open(place, true, keys)?);
         writer.must_verify_all_pieces = verify_all;
         writer.place =

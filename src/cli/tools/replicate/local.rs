@@ -74,7 +74,7 @@ impl LocalFileSource {
 }
 
 fn device_and_inode(file: &File) -> String {
-    file.metadata().map(|meta| format!("{}:{}", meta.dev(), meta.ino())).unwrap_or_default()
+    file.metadata().map_or_default(|meta| format!("{}:{}", meta.dev(), meta.ino()))
 }
 
 fn source_error_from_io(path: &Path, error: &std::io::Error) -> SourceError {

@@ -229,7 +229,7 @@ fn remove_other_members(node: &RunningNode) -> Result<()> {
                     reason: "packmaster leave".to_owned(),
                 };
                 let refusal = node.client.change(Verb::RemoveMember(remove)).err();
-                why = refusal.map(|why| format!(" ({why})")).unwrap_or_default();
+                why = refusal.map_or_default(|why| format!(" ({why})"));
             }
             if began.elapsed() > MEMBER_REMOVAL_TIMEOUT {
                 bail!(

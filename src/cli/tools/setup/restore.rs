@@ -40,7 +40,7 @@ pub(super) struct ServeRestoreArgs {
 
 impl ServeRestoreArgs {
     pub fn archive_location(&self) -> Option<&str> {
-        self.restore.as_deref().map(|place| place.strip_prefix("archive:").unwrap_or(place))
+        self.restore.as_deref().map(|place| place.trim_prefix("archive:"))
     }
 
     /// The default for `--file`, named after the archive. `None` without `--restore`.

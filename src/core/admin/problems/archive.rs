@@ -55,7 +55,7 @@ pub(super) fn find_archive_error(facts: &Facts<'_>) -> Vec<Finding> {
                 new-database` instead";
             return Some(Finding::new(text, ctl("copy take-back-archive", why)));
         }
-        let place = archive.node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default();
+        let place = archive.node.as_ref().map_or_default(|node| format!(" on {node}"));
         let text = format!("The archive has an error{place} ({}).", archive.error.as_ref()?);
         let why = "shows the attempts. Check that the archive's store is reachable, has space, and accepts the keys";
         Some(Finding::new(text, advise_reading_archiver_log(facts, archive, why)))

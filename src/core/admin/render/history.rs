@@ -62,7 +62,7 @@ pub fn explain_decision(history: &History, number: u64) -> String {
     row("node", decision.node.as_deref().unwrap_or(""));
     row("asked by", &decision.asked_by);
     row("why", &decision.why);
-    row("waited", &decision.clients_waited_ms.map(client_wait_text).unwrap_or_default());
+    row("waited", &decision.clients_waited_ms.map_or_default(client_wait_text));
     out.push_str(&format!("all of epoch {}:\n", decision.epoch));
     for other in &history.decisions {
         out += &epoch_decision_line(other, other.number == number);

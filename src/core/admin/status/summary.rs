@@ -206,7 +206,7 @@ fn healthy_summary(view: &ClusterView, status: &Status, safety: &str) -> String 
         return format!("{master} is master, but {late}{apart}. {safety}");
     }
     let all = if status.nodes.iter().all(|node| node.in_step) { "nodes" } else { "voters" };
-    let but = learners_apart(status).map(|apart| format!(", but {apart}")).unwrap_or_default();
+    let but = learners_apart(status).map_or_default(|apart| format!(", but {apart}"));
     format!("{master} is master, all {all} are in sync{but}. {safety}")
 }
 
@@ -247,10 +247,7 @@ pub(in crate::admin) fn degraded_reason_text(
         LargeCommitsRefused(bytes) => format!("it refuses {}", refused_commits_text(view, *bytes)),
         NotCounted(node) => format!("{} does not count as a voter yet", name(node)),
         Behind(node, value) if view.serving_master() == Some(*node) => {
-            format!(
-                "its own disk is behind ({})",
-                value.backlog().map(|it| it.text()).unwrap_or_default()
-            )
+            format!("its own disk is behind ({})", value.backlog().map_or_default(|it| it.text()))
         }
         Behind(node, value) => catch_up::lag_text(&name(node), *value),
         Damaged { node, block_count: 1 } => {

@@ -92,7 +92,7 @@ impl ControllerRunner {
         report.promote = self.controller.promote_progress();
         self.controller.report_waits(report);
         let obstacle = self.controller.why_slow_master_stays();
-        report.slow_master_stays = obstacle.map(|why| why.to_string()).unwrap_or_default();
+        report.slow_master_stays = obstacle.map_or_default(|why| why.to_string());
     }
 
     pub(in crate::node) fn fill_heartbeat(&self, beat: &mut Beat) {

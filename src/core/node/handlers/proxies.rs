@@ -248,7 +248,7 @@ impl ConnectedProxies {
     /// Forgets silent proxies. `blocker`: the proxy that holds the oid of a missing root while another client waits for
     /// it at this master.
     pub fn expire_silent_proxies(&mut self, blocker: Option<BootId>, cx: &mut Context) {
-        let own = blocker.map(|_| self.follower_reports(cx)).unwrap_or_default();
+        let own = blocker.map_or_default(|_| self.follower_reports(cx));
         self.dead_proxy_detector.forget_silent_root_holder(blocker, &own, cx);
         if self.dead_proxy_detector.take_due_check(cx) {
             self.dead_proxy_detector.forget_dead_proxies(&self.follower_reports(cx), cx);
@@ -422,7 +422,7 @@ impl ProxyConnection {
             sent_us,
             unheard_ms: cx.now.since_ms(self.last_heard),
             name: cx.control.member(cx.setup.id).map_or(&cx.setup.me.name, |me| &me.name).clone(),
-            origin: cx.control.origin().map(|origin| origin.to_vec().into()).unwrap_or_default(),
+            origin: cx.control.origin().map_or_default(|origin| origin.to_vec().into()),
             seq: feed::newest_seq_for_proxies(cx).0,
             state: Some(state),
             members: if knows_members { Vec::new() } else { members.to_vec() },

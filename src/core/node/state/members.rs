@@ -172,7 +172,7 @@ pub fn on_members_changed(cx: &mut Context) {
 fn connect_to_members(cx: &mut Context) {
     cx.members.hints.retain(|id, _| cx.control.may_be_newer(*id));
     cx.members.hinted_heartbeats.retain(|id, _| cx.members.hints.contains_key(id));
-    let origin = cx.control.origin().map(|id| id.to_vec().into()).unwrap_or_default();
+    let origin = cx.control.origin().map_or_default(|id| id.to_vec().into());
     let hinted = cx.members.hints.values().cloned();
     let members = cx.control.members().map(Member::message).chain(hinted).collect();
     let has_state = cx.control.applied() > 0;

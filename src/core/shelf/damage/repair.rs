@@ -323,7 +323,7 @@ fn base_matches_seal(
         sha.update(bytes(from, seal_at.min(from + COMPARE_CHUNK_BYTES))?);
     }
     let seal = bytes(seal_at, seal_end)?;
-    let chain = seal.last_chunk().map(|chain| Chain(*chain)).unwrap_or_default();
+    let chain = seal.last_chunk().map_or_default(|chain| Chain(*chain));
     Ok(check_chain(&Chain(sha.finalize().into()), &seal, &chain).is_ok())
 }
 

@@ -69,7 +69,7 @@ impl Writer {
         self.proof = before.map(|before| ArchiveProof::new(&self.bound_store, before, &name));
         self.store.remove_abandoned_parts();
         let is_rollback = before.is_some_and(|before| before.name.timeline != name.timeline);
-        let earlier = before.map(|before| before.last_known_piece().1.clone()).unwrap_or_default();
+        let earlier = before.map_or_default(|before| before.last_known_piece().1.clone());
         let inherited = if is_rollback { PieceSummary::default() } else { earlier.clone() };
         let summary = self.initial_upload_summary(&PieceSummary::default(), &inherited, update);
         let last_us = earlier.last_transaction().map_or(0, |last| last.time_us);

@@ -1,6 +1,7 @@
 //! Passes requests of administrators, from `ctl` or the HTTP pages, to the core, and its answers back.
 
 use std::collections::HashMap;
+use std::mem::DropGuard;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
@@ -40,18 +41,6 @@ struct SharedGatewayState {
     next_request_id: AtomicU64,
     client_names: ClientNames,
     reply_senders_by_request: Mutex<HashMap<u64, oneshot::Sender<AdminReply>>>,
-}
-
-/// Removes a request when its sender no longer waits for the answer.
-struct RequestGuard {
-    gateway_state: Arc<SharedGatewayState>,
-    request_id: u64,
-}
-
-impl Drop for RequestGuard {
-    fn drop(&mut self) {
-        lock(&self.gateway_state.reply_senders_by_request).remove(&self.request_id);
-    }
 }
 
 impl AdminGateway {
@@ -147,7 +136,10 @@ impl AdminGateway {
         let is_top = matches!(message.verb, Some(Verb::Top(_)));
         let (answer, answered) = oneshot::channel();
         lock(&self.0.reply_senders_by_request).insert(request, answer);
-        let _waiting = RequestGuard { gateway_state: self.0.clone(), request_id: request };
+        // Removes the request when its sender no longer waits for the answer.
+        let _waiting = DropGuard::new(request, |request| {
+            lock(&self.0.reply_senders_by_request).remove(&request);
+        });
         self.0.to_core.put(Input::Admin { request, message });
         match timeout(within, answered).await {
             Ok(Ok(reply)) if is_top => self.0.client_names.add_to_top_reply(reply),

@@ -90,7 +90,7 @@ async fn detect_and_queue_events(
         } else {
             None
         };
-        let decisions = history.map(|history| history.decisions).unwrap_or_default();
+        let decisions = history.map_or_default(|history| history.decisions);
         for event in events.detect_events(&status, &decisions, clock.now()) {
             for (_, queue) in queues.iter().filter(|(on, _)| on.contains(&event.event)) {
                 // Fails only while the node stops.

@@ -9,6 +9,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
+use std::mem::DropGuard;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -79,16 +80,6 @@ struct QueuedBytes {
     is_encrypted: bool,
 }
 
-/// Reports the end of a link to the core, even if the task is cancelled.
-struct CloseGuard<'a>(&'a ProxyLinks, LinkId);
-
-impl Drop for CloseGuard<'_> {
-    fn drop(&mut self) {
-        lock(&self.0.open_links).remove(&self.1);
-        self.0.to_core.put(Input::LinkClosed { link: self.1 });
-    }
-}
-
 impl ProxyLinks {
     pub fn new(to_core: InputSender, unsent_bytes_max: usize) -> ProxyLinks {
         ProxyLinks {
@@ -139,7 +130,11 @@ impl ProxyLinks {
         });
         let id = LinkId(1 + self.last_link_id.fetch_add(1, Ordering::Relaxed));
         lock(&self.open_links).insert(id, link.clone());
-        let _entered = CloseGuard(self, id);
+        // Reports the end of the link to the core, even if the task is cancelled.
+        let _entered = DropGuard::new(id, |link| {
+            lock(&self.open_links).remove(&link);
+            self.to_core.put(Input::LinkClosed { link });
+        });
         self.to_core.put(Input::LinkOpened { link: id, peer: peer.to_owned(), is_local });
         let read_half = ReadHalf {
             link_id: id,

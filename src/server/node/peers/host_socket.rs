@@ -188,7 +188,7 @@ async fn serve_ctl_connection(
         Ok(_) => Err(AccessError::Node),
         Err(why) => Err(why.into()),
     };
-    let refused = identity.as_ref().err().map(ToString::to_string).unwrap_or_default();
+    let refused = identity.as_ref().err().map_or_default(ToString::to_string);
     let route = match &identity {
         Ok(identity) if !hello.relay_to.is_empty() => {
             relay::open_relay_to_member(port, &hello.relay_to, identity, user).await

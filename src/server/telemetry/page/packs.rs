@@ -11,7 +11,7 @@ pub fn render_pack_section(page: &StatusPageContent) -> Markup {
     let status = &page.report.status;
     let master = status.master.as_ref().and_then(|name| status.node(name));
     let DiskStatus { file_bytes, garbage_bytes, .. } =
-        master.or(status.own_node()).map(|node| node.disk).unwrap_or_default();
+        master.or(status.own_node()).map_or_default(|node| node.disk);
     let share = garbage_bytes as f64 / file_bytes.max(1) as f64;
     let cramped =
         status.nodes.iter().filter(|node| node.disk.free_bytes < node.disk.pack_needs_bytes);

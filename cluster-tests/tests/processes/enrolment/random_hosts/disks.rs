@@ -71,7 +71,7 @@ impl ChangingHost {
     fn inside(&self, line: &str) -> String {
         println!("{line}");
         let enter = |keeper: &Terminal| format!("nsenter --target {} --mount --wd", keeper.pid());
-        format!("{} sh -ec '{line}'", self.namespace.as_ref().map(enter).unwrap_or_default())
+        format!("{} sh -ec '{line}'", self.namespace.as_ref().map_or_default(enter))
     }
 
     fn type_in(&self, line: &str) {

@@ -66,7 +66,7 @@ pub(super) fn backup_file_name(
 
 /// Classifies a backup's name. `None` for names that users have chosen, and for those of other clusters.
 pub(super) fn classify_backup_name(name: &str, origin: Option<Origin>) -> Option<BackupNameKind> {
-    let stem = name.strip_prefix("backup-")?.strip_suffix(".durus")?;
+    let stem = name.strip_circumfix("backup-", ".durus")?;
     let (stamp, rest) = stem.split_at_checked(stem.find('Z')? + 1)?;
     PrimitiveDateTime::parse(stamp, STAMP).ok()?;
     if rest.is_empty() {

@@ -154,7 +154,7 @@ impl PreparedRestore {
             preview => preview?,
         };
         let last = plan.target_state.as_ref().map(|state| state.last_tx);
-        Ok(PreparedRestore::new(plan, last, last.map(words::point).unwrap_or_default()))
+        Ok(PreparedRestore::new(plan, last, last.map_or_default(words::point)))
     }
 
     fn new(preview: RestorePreview, last: Option<TransactionRef>, what: String) -> PreparedRestore {
@@ -269,9 +269,8 @@ impl PreparedRestore {
     }
 
     pub fn to_restore_source(&self) -> RestoreSource {
-        let bytes = |hex: &str| {
-            Chain::from_hex(hex).map(|chain| chain.0.to_vec().into()).unwrap_or_default()
-        };
+        let bytes =
+            |hex: &str| Chain::from_hex(hex).map_or_default(|chain| chain.0.to_vec().into());
         let what = self.target_description.clone();
         let sent = RestoreSource {
             upload: self.upload_id.unwrap_or(0),

@@ -23,7 +23,7 @@ pub(crate) fn move_left_unit(home: &EnrolmentDirectory) -> Result<Option<String>
     let own = SystemdUnit::find_for_directory(home);
     let command = left.service_command_line(&quoted_path(home.path()));
     if own.iter().chain([&left]).any(|unit| check_user_may_change_unit(unit).is_err()) {
-        let user = left.user.as_ref().map(|user| format!(", as {user}")).unwrap_or_default();
+        let user = left.user.as_ref().map_or_default(|user| format!(", as {user}"));
         return Ok(Some(format!(
             "The service {} still names {}. To move and start it{user}: {command}",
             left.name,

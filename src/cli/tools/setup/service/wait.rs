@@ -100,6 +100,6 @@ fn service_stop_reason(unit: &SystemdUnit, state: &UnitState) -> String {
     let option = if unit.user.is_some() { "--user-unit" } else { "--unit" };
     let mut journal = std::process::Command::new("journalctl");
     let printed = journal.args([option, &unit.name, "--output=cat", "--lines=5"]).output();
-    let stdout = printed.map(|printed| printed.stdout).unwrap_or_default();
+    let stdout = printed.map_or_default(|printed| printed.stdout);
     Vec::from_iter(String::from_utf8_lossy(&stdout).lines()).join("; ")
 }

@@ -132,8 +132,7 @@ fn request_promotion(
     };
     cx.emit(Event::PromoteAsked(PromoteRequest { target, asked_by, why }, epoch));
     cx.request_controller_run();
-    let backlog =
-        catch_up.backlog().map(|backlog| format!(" ({})", backlog.text())).unwrap_or_default();
+    let backlog = catch_up.backlog().map_or_default(|backlog| format!(" ({})", backlog.text()));
     Ok(format!("{} takes over as soon as it has nearly caught up{backlog}", promote.node))
 }
 

@@ -51,7 +51,7 @@ fn provenance(confirmed: bool, cx: &Context) -> Provenance {
     };
     Provenance {
         cluster: cx.setup.cluster.clone(),
-        origin: state.origin().map(|origin| Bytes::copy_from_slice(&origin)).unwrap_or_default(),
+        origin: state.origin().map_or_default(|origin| Bytes::copy_from_slice(&origin)),
         node: cx.setup.me.name.clone(),
         confirmed,
         rollback_epoch: state.rollback_epoch().unwrap_or_default().0,

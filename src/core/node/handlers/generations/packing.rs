@@ -555,7 +555,7 @@ impl PackRun {
         if keeps_base {
             return;
         }
-        let ours = self.own_base.map(|mine| mine.base_hash).unwrap_or_default();
+        let ours = self.own_base.map_or_default(|mine| mine.base_hash);
         let agreed = pack.base_hash.unwrap_or_default();
         let why = format!(
             "this node has built the base {ours}, but {} nodes have built {agreed}: this node's disk or memory \

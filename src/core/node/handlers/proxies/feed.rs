@@ -150,8 +150,7 @@ impl ProxyFeedSender {
             let next = if has_gap { None } else { self.take_next_changes(flip, cx) };
             let feed = next.unwrap_or_else(|| self.skip_to_newest_with_gap(cx));
             let acknowledged_seq = cx.acknowledged_position.seq().min(self.sent_seq).0;
-            let chain =
-                chain_at(self.generation, self.sent_seq, cx).map(put_chain).unwrap_or_default();
+            let chain = chain_at(self.generation, self.sent_seq, cx).map_or_default(put_chain);
             self.send(Kind::Feed(pb::Feed { acknowledged_seq, chain, ..feed }), cx);
         }
         if (self.sent_seq, self.generation) != end {

@@ -62,7 +62,7 @@ impl Role {
             position: Some(wire::encode_position(&cx.file.durable_position())),
             quarantined: cx.voter.quarantine_to_report(),
             next_generation: next.map_or(0, |(generation, _)| generation.0),
-            next_base_hash: next.map(|(_, base)| wire::put_chain(base)).unwrap_or_default(),
+            next_base_hash: next.map_or_default(|(_, base)| wire::put_chain(base)),
             next_pack: next.and(cx.control.pack()).map(|pack| pack.id).map_or(0, |id| id.0),
             blank: cx.file.shelf().is_blank(),
             may_be_master: !cx.shutdown.is_stop_requested(),

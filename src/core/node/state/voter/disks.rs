@@ -83,7 +83,7 @@ pub(super) fn tag_view_with_disk(view: &mut PeerView, cx: &Context) {
     // A node of 0.2.0 believes any accuser. So this node first waits for what the member reports about its disk.
     if peers::live_heartbeat(id, cx).is_some() || members::unexpected_disk_of(id, cx).is_some() {
         let disk = cx.control.member(id).and_then(|member| member.disk_uuid);
-        view.disk_uuid = disk.map(|uuid| Bytes::copy_from_slice(&uuid)).unwrap_or_default();
+        view.disk_uuid = disk.map_or_default(|uuid| Bytes::copy_from_slice(&uuid));
     }
 }
 

@@ -111,7 +111,7 @@ impl ArchiveMaintenance<'_> {
         }
         // The writer can only repair the newest folder. The review that the writer requests after a repair must not
         // trigger another repair.
-        let damaged = report.verification.map(|pass| pass.fault_folder).unwrap_or_default();
+        let damaged = report.verification.map_or_default(|pass| pass.fault_folder);
         term.needs_repair.fetch_or(is_due && damaged == report.folder, Ordering::Relaxed);
         term.needs_store_check.fetch_or(is_due, Ordering::Relaxed);
     }

@@ -181,7 +181,7 @@ fn build_enrolment_report(this: &EnrolmentService) -> Result<EnrolmentReport> {
         home.map_or_else(String::new, |home| home.path().display().to_string())
     };
     Ok(EnrolmentReport {
-        refused_caller: refused_caller.map(|caller| caller.to_string()).unwrap_or_default(),
+        refused_caller: refused_caller.map_or_default(|caller| caller.to_string()),
         authority: HEXLOWER.encode(&bundle.newest().fingerprint),
         since_s: u64::try_from(bundle.newest().since).unwrap_or(0),
         has_key,

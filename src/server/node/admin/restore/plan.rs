@@ -231,7 +231,7 @@ fn find_past_state(
         plan.discarded_commits = summarize_commits_after(files, Moment::Seq(tip.seq)).ok();
         return Ok((earlier, later.is_none()));
     }
-    let oldest_available_tx = later.map(|(_, first)| first).unwrap_or_default();
+    let oldest_available_tx = later.map_or_default(|(_, first)| first);
     let has_gap = later.is_some_and(|(file, _)| {
         files.files_newest_first.last().is_some_and(|last| last.generation < file.generation)
     });

@@ -73,7 +73,7 @@ impl PackRun {
             generation: generation.0,
             phase,
             permille,
-            base_hash: base_hash.map(wire::put_chain).unwrap_or_default(),
+            base_hash: base_hash.map_or_default(wire::put_chain),
             is_base_wrong: self.is_base_wrong,
             done_bytes: done,
             total_bytes: total,

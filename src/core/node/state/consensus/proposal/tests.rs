@@ -51,7 +51,7 @@ fn takes(core: &mut Core, from: u64, kind: Kind) -> bool {
 /// What `ctl status` says about implausible values from this node.
 fn disbelieved(core: &Core, of: u64) -> String {
     let of_node = core.cx.peers.oddities().iter().find(|(id, ..)| *id == NodeId(of));
-    of_node.map(|(.., it)| it.text.clone()).unwrap_or_default()
+    of_node.map_or_default(|(.., it)| it.text.clone())
 }
 
 #[test]
