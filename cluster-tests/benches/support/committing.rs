@@ -1,5 +1,6 @@
 //! Times long work, and the commits of one client meanwhile.
 
+use std::assert_matches;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, sleep};
@@ -26,7 +27,7 @@ pub fn while_committing(proxy: SocketAddr, work: impl FnOnce()) -> (f64, f64) {
     let mut client = Client::connect(proxy).expect("connect");
     let Ok(Loaded::Record(root)) = client.load(0) else { panic!("there is no root") };
     let mut commit =
-        move || assert!(matches!(client.commit(&[(0, root.clone())]), Ok(Committed::Yes)));
+        move || assert_matches!(client.commit(&[(0, root.clone())]), Ok(Committed::Yes));
     commit();
     settle();
     static IS_WORKING: AtomicBool = AtomicBool::new(false);

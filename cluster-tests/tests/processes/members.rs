@@ -5,6 +5,7 @@ mod old_state;
 mod ways_back;
 mod witness;
 
+use std::assert_matches;
 use std::fs;
 use std::io::BufRead;
 use std::path::{Path, PathBuf};
@@ -345,7 +346,7 @@ fn one_node_grows_loses_its_disk_and_stays_alone_again() {
     let typed = cluster.advice(1, "ctl member replace n1");
     cluster.type_line(&format!("{typed} --wait")).done();
     let now = root(&cluster, 0);
-    assert!(matches!(&now, Loaded::Record(it) if it.ends_with(b"without the first")), "{now:?}");
+    assert_matches!(&now, Loaded::Record(it) if it.ends_with(b"without the first"));
     wait_members(&cluster, &["n1", "n2", "n3"]);
 
     // A node that was down while it was removed learns of it when it starts.

@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::io::{self, Read, Write};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -179,7 +180,7 @@ fn a_request_that_meets_an_election_waits_for_the_master() {
         assert_eq!(ask(&client(&[&electing.address]), pack()).unwrap().message, "accepted");
 
         let busy = refusing(1, RefusalCode::NoCode);
-        assert!(matches!(ask(&client(&[&busy.address]), pack()), Err(Failure::Refused(_))));
+        assert_matches!(ask(&client(&[&busy.address]), pack()), Err(Failure::Refused(_)));
     }
 }
 
@@ -187,5 +188,5 @@ fn a_request_that_meets_an_election_waits_for_the_master() {
 fn the_wait_for_a_master_ends_with_the_refusal() {
     let node = refusing(usize::MAX, RefusalCode::Election);
     let failure = client(&[&node.address]).change(Verb::Pack(admin::Pack::default())).unwrap_err();
-    assert!(matches!(&failure, Failure::Refused(why) if why == "not now"), "{failure}");
+    assert_matches!(&failure, Failure::Refused(why) if why == "not now", "{failure}");
 }

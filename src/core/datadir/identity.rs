@@ -254,6 +254,7 @@ fn read_check_and_rewrite(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::sync::atomic::{AtomicU8, Ordering};
 
     use super::*;
@@ -297,14 +298,14 @@ mod tests {
         }
         make(&other).unwrap();
         put(&disk, NAME, &get(&other, NAME));
-        assert!(matches!(make(&disk), Err(IdentityError::Mixed)));
+        assert_matches!(make(&disk), Err(IdentityError::Mixed));
     }
 
     #[test]
     fn votes_without_identity_are_refused() {
         let disk = MemDisk::new();
         put(&disk, "raft-b.log", b"");
-        assert!(matches!(make(&disk, "shop", 1), Err(IdentityError::Lost)));
+        assert_matches!(make(&disk, "shop", 1), Err(IdentityError::Lost));
     }
 
     #[test]
@@ -352,7 +353,7 @@ mod tests {
             let disk = MemDisk::new();
             put(&disk, NAME, text);
             let error = make(&disk, "shop", 1).unwrap_err();
-            assert!(matches!(error, IdentityError::Damaged(_)), "{error}");
+            assert_matches!(error, IdentityError::Damaged(_), "{error}");
         }
     }
 }

@@ -143,6 +143,8 @@ impl Sessions {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::durus::testing::*;
     use crate::types::NodeId;
@@ -246,10 +248,10 @@ mod tests {
         let mut node = empty();
         let ids = ids(&mut node);
         node.sessions.on_connection_closed(A, &mut node.out);
-        assert!(matches!(
+        assert_matches!(
             node.asked()[..],
             [SessionAction::Ask { ask: RequestToMaster::FreeSession { session: 1 }, .. }]
-        ));
+        );
         assert!(
             !node.sessions.is_request_outstanding(ids[0])
                 && node.sessions.is_request_outstanding(ids[1])

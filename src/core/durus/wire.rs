@@ -233,6 +233,8 @@ fn read_be_u64(bytes: &[u8]) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::shelf::RecordError;
 
@@ -338,6 +340,6 @@ mod tests {
         assert_eq!(why(&short), RecordError::Short);
         let mut below = 7u32.to_be_bytes().to_vec();
         below.extend([0; 20]);
-        assert!(matches!(split(&below), Err(MalformedCommitError::Length { len: 7, .. })));
+        assert_matches!(split(&below), Err(MalformedCommitError::Length { len: 7, .. }));
     }
 }

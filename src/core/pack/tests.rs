@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;
@@ -382,16 +383,16 @@ fn a_node_syncs_a_base_regularly_and_a_tool_at_the_end() {
 fn impossible_packs_are_refused_with_a_reason() {
     let disk = MemDisk::new();
     let mut shelf = Shelf::create(&disk, "f").unwrap();
-    assert!(matches!(build(&disk, 0, 0), Err(JobError::NoRoot { p: Seq(0) })));
+    assert_matches!(build(&disk, 0, 0), Err(JobError::NoRoot { p: Seq(0) }));
     commit(&mut shelf, &[(1, b"", &[])]);
-    assert!(matches!(build(&disk, 1, 1), Err(JobError::NoRoot { .. })));
+    assert_matches!(build(&disk, 1, 1), Err(JobError::NoRoot { .. }));
     commit(&mut shelf, &[(0, b"", &[1 << 40]), (1 << 40, b"far away", &[])]);
-    assert!(matches!(build(&disk, 1, 2), Err(JobError::NoRoot { .. })));
-    assert!(matches!(build(&disk, 2, 3), Err(JobError::NoSuchSeq { wanted: Seq(3), .. })));
-    assert!(matches!(
+    assert_matches!(build(&disk, 1, 2), Err(JobError::NoRoot { .. }));
+    assert_matches!(build(&disk, 2, 3), Err(JobError::NoSuchSeq { wanted: Seq(3), .. }));
+    assert_matches!(
         build(&disk, 2, 2),
         Err(JobError::MapTooLarge { oid, .. }) if oid == Oid(1 << 40)
-    ));
+    );
     let missing = Job::Open("none".into()).run(&disk);
     assert!(matches!(missing, Err(JobError::Shelf(shelf::ShelfError::Io(_)))));
     assert!(matches!(Job::Open("f".into()).run(&disk), Ok(JobOutcome::Opened(_))));
@@ -400,7 +401,7 @@ fn impossible_packs_are_refused_with_a_reason() {
     let end = bytes.len();
     bytes[end - 30] ^= 1;
     put(&disk, "f", &bytes);
-    assert!(matches!(build(&disk, 2, 2), Err(JobError::Shelf(_))));
+    assert_matches!(build(&disk, 2, 2), Err(JobError::Shelf(_)));
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Replicas of files in memory, with all kinds of sources: chained and plain, packed, with another history, and
 //! disconnected in the middle.
 
+use std::assert_matches;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -220,7 +221,7 @@ fn a_plain_file_is_followed_and_its_unfinished_commit_is_left_out() {
     other[45] ^= 1;
     fixture.set(other);
     fixture.source().files[0].0 = "other".to_owned();
-    assert!(matches!(fixture.run(Options::default()), Err(ReplicaError::Diverged(_))));
+    assert_matches!(fixture.run(Options::default()), Err(ReplicaError::Diverged(_)));
 }
 
 #[test]
@@ -246,7 +247,7 @@ fn a_copy_continues_after_a_lost_connection() {
         let fixture = Fixture::new(old.clone());
         fixture.source().budget = budget;
         if let Err(error) = fixture.run(Options::default()) {
-            assert!(matches!(error, ReplicaError::Source(SourceError::Lost(_))), "{error}");
+            assert_matches!(error, ReplicaError::Source(SourceError::Lost(_)), "{error}");
         }
         fixture.source().budget = usize::MAX;
         fixture.round();
@@ -303,7 +304,7 @@ fn a_pack_without_the_transactions_after_the_cut_is_refused() {
     fixture.pack("g2", other.bytes(), false);
     let copy = fixture.copy();
     let refused = fixture.run(Options::default()).unwrap_err();
-    assert!(matches!(refused, ReplicaError::Diverged(_)), "{refused}");
+    assert_matches!(refused, ReplicaError::Diverged(_), "{refused}");
     assert_eq!((fixture.copy(), fixture.disk.list().unwrap().len()), (copy, 2));
     fixture.set(file.bytes());
     assert_eq!(fixture.round().way, UpdateMethod::Rebased);
@@ -454,5 +455,5 @@ fn verify_all_finds_damage_before_the_last_bytes() {
     rotten[45] ^= 1;
     fixture.disk.open("copy").unwrap().write_at(0, &rotten).unwrap();
     let all = Options { verify_all: true, ..Options::default() };
-    assert!(matches!(fixture.run(all), Err(ReplicaError::Diverged(_))));
+    assert_matches!(fixture.run(all), Err(ReplicaError::Diverged(_)));
 }

@@ -329,6 +329,8 @@ pub fn decode_reply(reply: pb::ClientReply) -> Result<ReplyEnvelope, WireError> 
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::types::CommitId;
 
@@ -446,10 +448,10 @@ mod tests {
         assert_eq!(decode_request(empty), Err(WireError::Missing("the content of a request")));
         let short = pb::Commit { commit_id: vec![1; 15].into(), ..pb::Commit::default() };
         let short = pb::ClientRequest { ask: Some(PbAsk::Commit(short)), ..Default::default() };
-        assert!(matches!(decode_request(short), Err(WireError::Length { len: 15, .. })));
+        assert_matches!(decode_request(short), Err(WireError::Length { len: 15, .. }));
         let turn =
             pb::Reserve { touched: vec![7; 5].into(), has_touched: true, ..Default::default() };
         let garbage = pb::ClientRequest { ask: Some(PbAsk::Reserve(turn)), ..Default::default() };
-        assert!(matches!(decode_request(garbage), Err(WireError::Oids(_))));
+        assert_matches!(decode_request(garbage), Err(WireError::Oids(_)));
     }
 }

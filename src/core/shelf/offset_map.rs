@@ -411,6 +411,8 @@ fn decode_big_endian(bytes: &[u8]) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::storage::Disk;
     use crate::storage::mem::MemDisk;
@@ -501,8 +503,8 @@ mod tests {
         }
         assert_eq!(map.holes().unwrap(), [Oid(3000)]);
         file.write_at(shape.slot_file_offset(2500), &[0xff; 2]).unwrap();
-        assert!(matches!(map.get(Oid(2500)), Err(DiskError::Changed { .. })));
-        assert!(matches!(map.get(Oid(2999)), Err(DiskError::Changed { .. })), "of the same block");
+        assert_matches!(map.get(Oid(2500)), Err(DiskError::Changed { .. }));
+        assert_matches!(map.get(Oid(2999)), Err(DiskError::Changed { .. }), "of the same block");
         assert_eq!(map.get(Oid(2047)).unwrap(), Some(16 + 2047));
         assert!(map.holes().is_err());
     }

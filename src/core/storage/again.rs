@@ -52,6 +52,7 @@ pub fn rewrite_link_and_sync_dir(disk: &dyn Disk, name: &str) -> Result<(), Disk
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::sync::Arc;
 
     use super::*;
@@ -78,8 +79,9 @@ mod tests {
         let untouched = rewrite_and_sync_range(&*file, len - 1, len);
         assert!(untouched.is_ok(), "the damaged part is not read: {untouched:?}");
         let rotten = rewrite_and_sync_range(&*file, 0, len).unwrap_err();
-        assert!(
-            matches!(rotten, DiskError::Rot { offset, .. } if offset == REWRITE_CHUNK_BYTES),
+        assert_matches!(
+            rotten,
+            DiskError::Rot { offset, .. } if offset == REWRITE_CHUNK_BYTES,
             "{rotten}"
         );
     }

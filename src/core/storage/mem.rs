@@ -200,6 +200,8 @@ impl DiskFile for MemFile {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -210,7 +212,7 @@ mod tests {
         let mut read = [9; 6];
         file.read_at(0, &mut read)?;
         assert_eq!(&read, b"\0\0\0xyz");
-        assert!(matches!(file.read_at(1, &mut read), Err(DiskError::Short { offset: 1, .. })));
+        assert_matches!(file.read_at(1, &mut read), Err(DiskError::Short { offset: 1, .. }));
         file.truncate(4)?;
         disk.rename("a", "b")?;
         // The handle outlives the name.

@@ -126,6 +126,8 @@ impl Disk for DiskWithExtraFile<'_> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::storage::mem::MemDisk;
 
@@ -138,7 +140,7 @@ mod tests {
         let mut read = [0; 4];
         part.read_at(0, &mut read).unwrap();
         assert_eq!((&read, part.len().unwrap()), (b"0123", 4));
-        assert!(matches!(part.read_at(1, &mut read), Err(DiskError::Short { .. })));
+        assert_matches!(part.read_at(1, &mut read), Err(DiskError::Short { .. }));
         assert!(part.write_at(0, b"x").is_err() && part.truncate(1).is_err());
         let disk = DiskWithExtraFile { disk: &disk, name: "seen", file: part };
         assert_eq!(disk.open("seen").unwrap().len().unwrap(), 4);

@@ -3,6 +3,7 @@
 mod health;
 mod property;
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -166,14 +167,14 @@ fn an_older_copy_needs_rebase_and_then_is_the_newest() {
             site.commit_and_archive();
         }
         let (keys, given_up) = (site.keys(), site.now_us);
-        assert!(matches!(site.other_writer(&backup, false), Err(WriteError::NeedsRebase(_))));
+        assert_matches!(site.other_writer(&backup, false), Err(WriteError::NeedsRebase(_)));
         assert_eq!((site.keys(), site.value(None)), (keys, Ok(given_up)));
         site.other_writer(&backup, true).unwrap();
         assert_eq!(site.value(None), Ok(20), "{flavor:?}");
         // The writer of the history that was given up does not take the archive back.
         site.commit();
         let refused = site.standby.run(&site.database.source(2), site.now_us);
-        assert!(matches!(refused, Err(WriteError::NeedsRebase(_))), "{flavor:?}: {refused:?}");
+        assert_matches!(refused, Err(WriteError::NeedsRebase(_)), "{flavor:?}: {refused:?}");
         assert_eq!(site.value(None), Ok(20));
     }
 }
@@ -188,10 +189,7 @@ fn another_database_is_refused() {
             let keys = site.keys();
             assert!(site.other_writer(&other, false).is_err(), "{flavor:?}");
             if flavor == Flavor::Cluster {
-                assert!(matches!(
-                    site.other_writer(&other, true),
-                    Err(WriteError::OtherDatabase(_))
-                ));
+                assert_matches!(site.other_writer(&other, true), Err(WriteError::OtherDatabase(_)));
             }
             assert_eq!(site.keys(), keys);
             if other.values.len() > 1 {
@@ -226,7 +224,7 @@ fn bytes_that_the_replica_has_lost_are_not_archived() {
     site.standby.follow(&site.database.source(1), 0);
     let replica = site.standby.disk.open("replica").unwrap();
     replica.write_at(replica.len().unwrap() - 140, b"?").unwrap();
-    assert!(matches!(site.standby.archive(), Err(WriteError::Failed(_))));
+    assert_matches!(site.standby.archive(), Err(WriteError::Failed(_)));
     assert_eq!(site.value(None), Ok(10));
 }
 

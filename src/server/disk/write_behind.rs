@@ -189,6 +189,7 @@ impl Drop for BackgroundWrittenFile {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::time::Duration;
 
     use packmaster_core::storage::Disk;
@@ -266,7 +267,7 @@ mod tests {
                 file.truncate(model.len() as u64).unwrap();
             }
         }
-        assert!(matches!(file.read_at(1 << 20, &mut [0]), Err(DiskError::Short { .. })));
+        assert_matches!(file.read_at(1 << 20, &mut [0]), Err(DiskError::Short { .. }));
     }
 
     #[test]

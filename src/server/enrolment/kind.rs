@@ -132,6 +132,8 @@ impl End {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn enrolled() -> Records {
@@ -147,7 +149,7 @@ mod tests {
     fn an_unreadable_record_is_neither_a_node_nor_a_vacant_place() {
         for records in [Records::default(), enrolled()] {
             let kind = classify(Records { unreadable: Some("why".into()), ..records }, None);
-            assert!(matches!(kind, DirectoryKind::CannotTell(_)), "{kind:?}");
+            assert_matches!(kind, DirectoryKind::CannotTell(_));
         }
     }
 
@@ -155,14 +157,14 @@ mod tests {
     fn files_below_an_empty_mount_point_do_not_count() {
         let disk = MissingDisk { mount_point: "/db".into(), marker: None };
         let kind = classify(enrolled(), Some(disk));
-        assert!(matches!(kind, DirectoryKind::Unmounted(_)), "{kind:?}");
+        assert_matches!(kind, DirectoryKind::Unmounted(_));
     }
 
     #[test]
     fn a_node_that_is_configured_by_hand_can_be_replaced() {
         let by_hand = || Records { has_identity: true, ..Records::default() };
-        assert!(matches!(classify(by_hand(), None), DirectoryKind::ByHand));
+        assert_matches!(classify(by_hand(), None), DirectoryKind::ByHand);
         let kind = classify(Records { removal: Some(End::Removed), ..by_hand() }, None);
-        assert!(matches!(kind, DirectoryKind::Ended(_)), "{kind:?}");
+        assert_matches!(kind, DirectoryKind::Ended(_));
     }
 }

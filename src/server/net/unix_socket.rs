@@ -125,6 +125,7 @@ fn resolve_gid(name: &str) -> Result<u32, UnixError> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::os::unix::fs::MetadataExt;
 
     use super::*;
@@ -142,7 +143,7 @@ mod tests {
         let (listener, file) = listen(&path, &wanted).unwrap();
         assert_eq!(mode(&path), 0o770);
         UnixStream::connect(&path).unwrap();
-        assert!(matches!(listen(&path, &wanted), Err(UnixError::InUse)));
+        assert_matches!(listen(&path, &wanted), Err(UnixError::InUse));
         drop(listener);
         // Simulates what a killed process leaves.
         assert!(path.exists());
@@ -194,7 +195,7 @@ mod tests {
         assert_eq!(std::fs::read(&path).unwrap(), b"precious");
         let link = dir.path().join("link");
         std::os::unix::fs::symlink(&path, &link).unwrap();
-        assert!(matches!(listen(&link, &usual), Err(UnixError::NotASocket)));
+        assert_matches!(listen(&link, &usual), Err(UnixError::NotASocket));
         let error = listen(&dir.path().join("no/socket"), &usual).unwrap_err().to_string();
         assert!(error.contains("create it"), "{error}");
         let nobody = UnixSocketPermissions {

@@ -243,6 +243,8 @@ fn write_recording_file(data: &Path, name: &str, parts: &[Bytes]) -> io::Result<
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use packmaster_core::recorder::{Outcome, Recording};
 
     use super::*;
@@ -276,8 +278,9 @@ mod tests {
         let replay =
             |file: &[u8]| Recording::parse(file.to_vec().into())?.replay(&log, &mut |_| {});
         let done = replay(&file).unwrap();
-        assert!(
-            matches!(&done.outcome, Outcome::Panicked(why) if why.contains("record 77") && done.last == 2),
+        assert_matches!(
+            &done.outcome,
+            Outcome::Panicked(why) if why.contains("record 77") && done.last == 2,
             "{done:?}"
         );
         assert!(replay(&file[..file.len() - 1]).is_err() && replay(b"SHELF-1\n").is_err());

@@ -2,6 +2,7 @@
 //! counts it. Other clients notice nothing. Also tests how much memory a node needs for clients within the limits, such
 //! as thousands of idle ones.
 
+use std::assert_matches;
 use std::fs;
 use std::io::{Read, Write};
 use std::time::{Duration, Instant};
@@ -97,7 +98,7 @@ fn each_exceeded_limit_disconnects_the_client_and_is_logged_and_counted() {
         let _ = offender.send(bytes);
         assert!(offender.is_closed_soon(), "{limit}: the client is still connected");
         is_said_and_counted(&cluster, limit, &from);
-        assert!(matches!(bystander.load(1).expect("load"), Loaded::Record(_)), "{limit}");
+        assert_matches!(bystander.load(1).expect("load"), Loaded::Record(_), "{limit}");
     }
     assert_eq!(metric(&cluster, "packmaster_limit", "session_bytes_max"), 262_144.0);
     // Forty clients that exceed the number of clients are all counted, but logged only now and then.
@@ -184,7 +185,7 @@ fn commits_and_input_that_wait_for_a_slow_disk_are_limited() {
     cluster.nodes[0].slow_disk().set_ms(0);
     // The first commit was within every limit.
     assert_eq!(waits.receive::<1>().expect("read the answer to the commit"), *b"O");
-    assert!(matches!(bystander.load(2).expect("load"), Loaded::Record(_)));
+    assert_matches!(bystander.load(2).expect("load"), Loaded::Record(_));
     cluster.finish();
 }
 
@@ -205,12 +206,12 @@ fn large_answers_are_sent_only_as_fast_as_the_client_reads() {
     let mut bystander = connect(to);
     fill(&mut bystander, 3, OBJECT);
     let mut quick = connect(to);
-    assert!(matches!(quick.load(1).expect("load"), Loaded::Record(_)));
+    assert_matches!(quick.load(1).expect("load"), Loaded::Record(_));
     let before = resident_bytes(&cluster);
     let held = |cluster: &Cluster| resident_bytes(cluster).saturating_sub(before);
     // The first client reads nothing. It asks for 100 GB.
     let mut stalled = connect(to);
-    assert!(matches!(stalled.load(1).expect("load"), Loaded::Record(_)));
+    assert_matches!(stalled.load(1).expect("load"), Loaded::Record(_));
     let load = [b"L", &1_u64.to_be_bytes()[..]].concat();
     stalled.send(&load.repeat(100_000)).expect("send");
     // The second client reads slowly.
@@ -230,7 +231,7 @@ fn large_answers_are_sent_only_as_fast_as_the_client_reads() {
     for _ in 0..left {
         slow.receive::<1>().expect("read the end of the answer");
     }
-    assert!(matches!(slow.load(2).expect("load"), Loaded::Record(_)));
+    assert_matches!(slow.load(2).expect("load"), Loaded::Record(_));
     println!("the node held {} MiB more", most >> 20);
     assert!(most < 32 << 20, "the node held {} MiB more", most >> 20);
     // The third client reads at once.
@@ -239,7 +240,7 @@ fn large_answers_are_sent_only_as_fast_as_the_client_reads() {
         (metric(cluster, "packmaster_limit_hits_total", "command_max") == 1.0).then_some(())
     });
     assert_eq!(metric(&cluster, "packmaster_limit_hits_total", "session_bytes_max"), 0.0);
-    assert!(matches!(bystander.load(2).expect("load"), Loaded::Record(_)));
+    assert_matches!(bystander.load(2).expect("load"), Loaded::Record(_));
     cluster.finish();
 }
 
@@ -256,7 +257,7 @@ fn thousands_of_pack_requests_start_only_a_few_packs() {
     asks.send(&vec![b'P'; ASKED]).expect("send");
     let since = Instant::now();
     // The root is loaded because a pack removes all other objects.
-    assert!(matches!(bystander.load(0).expect("load"), Loaded::Record(_)));
+    assert_matches!(bystander.load(0).expect("load"), Loaded::Record(_));
     let records = [(0, record(0, b"y", &[]))];
     assert_eq!(bystander.commit(&records).expect("commit"), Committed::Yes);
     println!("a load and a commit during {ASKED} pack requests took {:?}", since.elapsed());
@@ -362,7 +363,7 @@ fn long_run_five_thousand_idle_clients_need_less_than_500_mib() {
     let mut all: Vec<Client> = Vec::new();
     for _ in 0..MANY {
         let mut client = connect(to);
-        assert!(matches!(client.load(1).expect("load"), Loaded::Record(_)));
+        assert_matches!(client.load(1).expect("load"), Loaded::Record(_));
         all.push(client);
     }
     let mut busy = connect(to);
@@ -385,7 +386,7 @@ fn long_run_five_thousand_idle_clients_need_less_than_500_mib() {
     assert!(with < MOST, "{} MiB", with >> 20);
     assert_eq!(cluster.wait_healthy().nodes[0].clients as usize, MANY);
     for client in all.iter_mut().step_by(500) {
-        assert!(matches!(client.load(2).expect("load"), Loaded::Record(_)));
+        assert_matches!(client.load(2).expect("load"), Loaded::Record(_));
     }
     drop(all);
     cluster.finish();

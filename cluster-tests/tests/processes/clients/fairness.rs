@@ -2,6 +2,7 @@
 //! client may complete only a limited number. The test counts requests, not time. Another test checks that a large
 //! commit in progress causes no series of conflicts.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -80,7 +81,7 @@ fn long_run_a_small_client_is_not_blocked_by_fifteen_large_ones() {
         );
     };
     beside(&loads, LOADERS, &mut || {
-        assert!(matches!(small.load(mine[0]).expect("load"), Loaded::Record(_)));
+        assert_matches!(small.load(mine[0]).expect("load"), Loaded::Record(_));
     });
     beside(&commits, COMMITTERS, &mut || store(&mut small, &mine, b"again"));
     loaders.finish();

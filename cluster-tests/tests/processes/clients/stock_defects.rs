@@ -4,6 +4,7 @@
 //! Each test first shows that stock Durus fails. Then it does the same to a cluster, whose other clients must continue,
 //! and whose files must stay valid and equal.
 
+use std::assert_matches;
 use std::fs::Permissions;
 use std::net::{SocketAddr, TcpStream};
 use std::os::unix::fs::PermissionsExt;
@@ -72,7 +73,7 @@ fn root(refs: impl IntoIterator<Item = u64>) -> (u64, Vec<u8>) {
 
 /// Checks that the client can read, and store the root again.
 fn goes_on(client: &mut Client) {
-    assert!(matches!(client.load(0).expect("load the root"), Loaded::Record(_)));
+    assert_matches!(client.load(0).expect("load the root"), Loaded::Record(_));
     client.sync().expect("sync");
     let Loaded::Record(bytes) = client.load(0).expect("load the root") else { panic!("no root") };
     assert_eq!(client.commit(&[(0, bytes)]).expect("store the root again"), Committed::Yes);
@@ -311,7 +312,7 @@ fn d6_every_removed_object_is_announced() {
     let told_of = |to: SocketAddr| {
         let mut witness = Client::connect(to).expect("connect");
         fill(&mut witness, 5);
-        assert!(matches!(witness.load(5).expect("load"), Loaded::Record(_)));
+        assert_matches!(witness.load(5).expect("load"), Loaded::Record(_));
         let mut other = Client::connect(to).expect("connect");
         assert_eq!(other.commit(&[root([1, 2])]).expect("store"), Committed::Yes);
         assert_eq!(witness.sync().expect("sync"), [0]);
@@ -524,7 +525,7 @@ fn long_run_d11_a_pack_completes_while_clients_are_busy() {
             let mut busy = Client::connect(to).expect("connect");
             let load = [b"L", &nth.to_be_bytes()[..]].concat();
             busy.send(&load.repeat(UNDER_WAY)).expect("send");
-            move || assert!(matches!(busy.load(nth).expect("load"), Loaded::Record(_)))
+            move || assert_matches!(busy.load(nth).expect("load"), Loaded::Record(_))
         }));
         pack(&mut client);
         let gone = wait_until_gone(to, garbage, patience);

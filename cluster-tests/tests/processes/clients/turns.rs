@@ -1,5 +1,6 @@
 //! Conflicts that a stock server would spare its clients, waits for turns, and snapshot reads.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use cluster_tests::client::{Client, Committed, Loaded, commit_data, record};
@@ -48,7 +49,7 @@ fn a_client_that_stalls_in_its_turn_is_passed_over_and_then_checked() {
     other.new_oids(1).unwrap();
     other.store(0, b"first");
     stalled.sync().unwrap();
-    assert!(matches!(stalled.load(0).unwrap(), Loaded::Record(_)));
+    assert_matches!(stalled.load(0).unwrap(), Loaded::Record(_));
     stalled.send(b"C").unwrap();
     assert_eq!(stalled.receive::<4>().unwrap(), [0; 4]);
     let outcome = other.commit(&[(0, record(0, b"in between", &[]))]).unwrap();
@@ -133,7 +134,7 @@ fn an_attempt_begins_without_a_turn_when_turns_have_used_up_their_share() {
 /// Sends a commit of 1 MB in 2 s. Meanwhile the editor changes the root, which the job has in its cache.
 fn store_slowly(job: &mut Client, oid: u64, editor: &mut Client) -> bool {
     job.sync().unwrap();
-    assert!(matches!(job.load(0).unwrap(), Loaded::Record(_)));
+    assert_matches!(job.load(0).unwrap(), Loaded::Record(_));
     job.send(b"C").unwrap();
     assert_eq!(job.receive::<4>().unwrap(), [0; 4]);
     let data = commit_data(&[(oid, record(oid, &[7; 1_000_000], &[]))]);

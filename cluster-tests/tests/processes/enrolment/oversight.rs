@@ -1,5 +1,7 @@
 //! What monitoring and administrators must be able to see, and what must not alarm them.
 
+use std::assert_matches;
+
 use cluster_tests::binary::{RELEASE_0_4, release};
 use cluster_tests::fixture::print;
 use cluster_tests::wait;
@@ -13,7 +15,7 @@ fn a_check_that_cannot_ask_prints_one_line_and_exits_with_3() {
         let line = format!("packmaster status --check --timeout 1s {options} || echo $?");
         let printed = hosts.type_in(0, &line);
         let lines = Vec::from_iter(printed.lines());
-        assert!(matches!(lines[..], [line, "3"] if line.starts_with("Unknown: ")), "{printed}");
+        assert_matches!(lines[..], [line, "3"] if line.starts_with("Unknown: "), "{printed}");
     }
     assert_eq!(hosts.type_in(0, "packmaster status --check --all || echo $?"), "2");
 }

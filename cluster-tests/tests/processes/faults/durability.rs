@@ -2,6 +2,7 @@
 //! which. With `local` they wait for no other node, and transactions that are lost because of it are counted, named and
 //! kept.
 
+use std::assert_matches;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
@@ -18,7 +19,7 @@ fn commit_aside(mut client: Client, oid: u64, data: &'static [u8]) -> Receiver<C
     let (said, heard) = mpsc::channel();
     thread::spawn(move || {
         let committed = client.commit(&[(oid, record(oid, data, &[]))]);
-        assert!(matches!(committed, Ok(Committed::Yes)), "the commit of {oid}");
+        assert_matches!(committed, Ok(Committed::Yes), "the commit of {oid}");
         _ = said.send(client);
     });
     heard
@@ -61,7 +62,7 @@ fn with_durability_all_commits_wait_for_a_frozen_slave() {
     // A client of the other slave can read meanwhile.
     let mut reader = Client::connect(cluster.nodes[slave].durus).unwrap();
     reader.sync().unwrap();
-    assert!(matches!(reader.load(0).unwrap(), Loaded::Record(_)), "another client cannot read");
+    assert_matches!(reader.load(0).unwrap(), Loaded::Record(_), "another client cannot read");
     let name = cluster.nodes[stopped].name.clone();
     let status = cluster.wait_for("the status to say for which node commits wait", |cluster| {
         let status = cluster.try_status().ok()?;
@@ -100,9 +101,9 @@ fn with_durability_local_lost_commits_are_counted_named_and_kept() {
     slaves.iter().for_each(|slave| cluster.kill(*slave));
     for data in [&b"alone 1"[..], b"alone 2", b"alone 3"] {
         let committed = client.commit(&[(0, record(0, data, &[]))]);
-        assert!(matches!(committed, Ok(Committed::Yes)), "the master alone must acknowledge this");
+        assert_matches!(committed, Ok(Committed::Yes), "the master alone must acknowledge this");
     }
-    assert!(matches!(client.load(0).unwrap(), Loaded::Record(_)));
+    assert_matches!(client.load(0).unwrap(), Loaded::Record(_));
     let told = cluster.ctl(&["status"]).json();
     assert_eq!(told["durability_now"]["only_on_master"], 3, "{told:#}");
     cluster.kill(master);

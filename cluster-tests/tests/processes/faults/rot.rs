@@ -4,6 +4,7 @@
 //!
 //! REAL_FAULTS_SEED changes the places.
 
+use std::assert_matches;
 use std::fs;
 use std::io::Read;
 use std::iter;
@@ -229,8 +230,6 @@ fn two_damaged_bases_are_repaired_with_an_outdated_third_file() {
     let found = oids.iter().map(|oid| client.load(*oid).expect("load an object"));
     let whole = found.filter(|it| matches!(it, Loaded::Record(_))).count();
     assert_eq!(whole, usize::from(OBJECTS));
-    assert!(
-        matches!(client.load(oids[1]), Ok(Loaded::Record(it)) if it[12..12 + SIZE] == [2; SIZE])
-    );
+    assert_matches!(client.load(oids[1]), Ok(Loaded::Record(it)) if it[12..12 + SIZE] == [2; SIZE]);
     cluster.finish();
 }

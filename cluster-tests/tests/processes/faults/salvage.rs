@@ -1,5 +1,6 @@
 //! The same bytes are damaged wherever they are, there is no backup, and `salvage` keeps everything else.
 
+use std::assert_matches;
 use std::fs;
 use std::net::SocketAddr;
 use std::os::unix::fs::FileExt;
@@ -102,7 +103,7 @@ fn running_nodes_and_their_proxy_go_on_with_the_last_sound_version() {
     let proxy = Proxy::start(&cluster, &[]);
     assert_eq!(client(proxy.address, SHOW), "AFTER NEWEST ONLY");
     let mut session = Client::connect(proxy.address).unwrap();
-    assert!(matches!(session.load(1), Ok(Loaded::Record(page)) if find(&page, "NEWEST").is_some()));
+    assert_matches!(session.load(1), Ok(Loaded::Record(page)) if find(&page, "NEWEST").is_some());
     cluster.wait_level();
     assert_eq!(cluster.ctl(&["salvage"]).done().json()["outcome"], "needless");
     let damaged: Vec<_> = cluster.nodes.iter().map(|node| damage(&node.file(), "NEWEST")).collect();

@@ -1,6 +1,7 @@
 //! Large transactions on slow lines, with real processes. A new master opens in about the time that the transfer takes,
 //! whichever node is killed meanwhile. A promote brings its target up to date before commits have to wait.
 
+use std::assert_matches;
 use std::fs;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -21,7 +22,7 @@ const ROOT: u64 = 0;
 /// Creates `count` objects below the root, and returns their oids.
 fn objects(cluster: &Cluster, count: usize) -> Vec<u64> {
     let mut client = Client::connect(cluster.nodes[cluster.master()].durus).expect("connect");
-    assert!(matches!(client.load(ROOT).expect("load the root"), Loaded::NoSuchObject));
+    assert_matches!(client.load(ROOT).expect("load the root"), Loaded::NoSuchObject);
     let oids = client.new_oids(count as u8 + 1).expect("new oids");
     let oids: Vec<u64> = oids.into_iter().filter(|oid| *oid != ROOT).take(count).collect();
     let mut records = vec![(ROOT, record(ROOT, b"root", &oids))];

@@ -1,5 +1,6 @@
 //! Another program truncates the file of a single node. A backup completes it, or else the status reports the loss.
 
+use std::assert_matches;
 use std::fs;
 
 use cluster_tests::client::{Client, Loaded};
@@ -42,7 +43,7 @@ fn repair_command(cluster: &Cluster, backup: &str) -> String {
 fn assert_nothing_is_lost(cluster: &Cluster) {
     cluster.wait_healthy();
     let loaded = Client::connect(cluster.nodes[0].durus).unwrap().load(0).unwrap();
-    assert!(matches!(loaded, Loaded::Record(record) if record[12..].starts_with(NEWEST)));
+    assert_matches!(loaded, Loaded::Record(record) if record[12..].starts_with(NEWEST));
     assert!(!reports_loss(cluster));
 }
 

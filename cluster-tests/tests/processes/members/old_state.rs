@@ -1,5 +1,7 @@
 //! Members that return with an old state.
 
+use std::assert_matches;
+
 use super::*;
 
 const ACCUSED: &str = "knows another disk under its id";
@@ -46,7 +48,7 @@ fn a_learner_that_knows_replaced_disks_accuses_nobody_and_catches_up() {
     }
     (0..3).for_each(|i| cluster.launch(i));
     wait_back(&cluster);
-    assert!(matches!(root(&cluster, 2), Loaded::Record(found) if found.ends_with(b"meanwhile")));
+    assert_matches!(root(&cluster, 2), Loaded::Record(found) if found.ends_with(b"meanwhile"));
     cluster.finish();
 }
 

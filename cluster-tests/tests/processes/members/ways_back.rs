@@ -2,6 +2,8 @@
 //! makes one state while stock clients commit, types what the status says, and checks the clients' history. Damage,
 //! moves, clones, full disks and imported files are tested in other modules.
 
+use std::assert_matches;
+
 use cluster_tests::damage;
 
 use super::*;
@@ -258,6 +260,6 @@ fn long_run_all_data_is_lost_and_a_backup_takes_its_place() {
     cluster.type_line(shown.split_once("next: ").expect("a command").1).done();
     (0..3).for_each(|i| cluster.launch(i));
     assert_eq!(follow_advice(&cluster, 0), 2);
-    assert!(matches!(root(&cluster, 2), Loaded::Record(it) if it.ends_with(b"in the backup")));
+    assert_matches!(root(&cluster, 2), Loaded::Record(it) if it.ends_with(b"in the backup"));
     cluster.finish();
 }

@@ -1,5 +1,7 @@
 //! Two data nodes and a witness.
 
+use std::assert_matches;
+
 use super::ways_back::{follow_advice, rescue, under_load};
 use super::*;
 
@@ -79,7 +81,7 @@ fn a_dropped_voter_is_not_elected_unless_the_loss_is_accepted() {
     assert_eq!(forced.code, Some(1), "{forced:?}");
     put_aside(&cluster, master, "lost");
     rescue(&mut cluster, slave);
-    assert!(matches!(root(&cluster, master), Loaded::Record(it) if it.ends_with(b"on both")));
+    assert_matches!(root(&cluster, master), Loaded::Record(it) if it.ends_with(b"on both"));
     cluster.finish();
 }
 
@@ -111,7 +113,7 @@ fn the_witness_remembers_what_a_rolled_back_disk_has_forgotten() {
     });
     cluster.launch(master);
     wait_back(&cluster);
-    assert!(matches!(root(&cluster, slave), Loaded::Record(it) if it.ends_with(b"acknowledged")));
+    assert_matches!(root(&cluster, slave), Loaded::Record(it) if it.ends_with(b"acknowledged"));
     cluster.finish();
 }
 
@@ -140,7 +142,7 @@ fn what_was_given_up_is_kept_if_its_disk_returns() {
     let typed = cluster.advice(2, "--accept-loss");
     assert!(cluster.type_line(&typed).done().stdout.contains("would be lost"));
     cluster.type_line(&typed.replace("--dry-run", "")).done();
-    assert!(matches!(root(&cluster, slave), Loaded::Record(it) if it.ends_with(b"on both")));
+    assert_matches!(root(&cluster, slave), Loaded::Record(it) if it.ends_with(b"on both"));
     commit(&cluster, slave, b"afterwards");
     cluster.launch(master);
     assert_eq!(follow_advice(&cluster, slave), 1);
@@ -202,8 +204,9 @@ fn with_durability_all_the_other_node_is_elected_when_the_disk_of_the_master_is_
         let typed = cluster.advice(2, "member replace");
         cluster.type_line(&format!("{typed} --timeout 60s")).done();
         wait_back(&cluster);
-        assert!(
-            matches!(root(&cluster, master), Loaded::Record(found) if found.ends_with(data.as_bytes()))
+        assert_matches!(
+            root(&cluster, master),
+            Loaded::Record(found) if found.ends_with(data.as_bytes())
         );
     }
     cluster.finish();
@@ -219,8 +222,9 @@ fn with_durability_all_the_advice_brings_commits_back_after_the_master_is_killed
     cluster.kill(master);
     cluster.type_line(&cluster.advice(2, "durability majority")).done();
     wait_alone(&cluster, slave);
-    assert!(
-        matches!(root(&cluster, slave), Loaded::Record(found) if found.ends_with(b"on both nodes"))
+    assert_matches!(
+        root(&cluster, slave),
+        Loaded::Record(found) if found.ends_with(b"on both nodes")
     );
     commit(&cluster, slave, b"alone");
     cluster.launch(master);

@@ -1,5 +1,6 @@
 //! The flight recorder, `ctl support`, and the forecasts of `ctl what-if` compared with what then happens.
 
+use std::assert_matches;
 use std::fs;
 
 use cluster_tests::client::Client;
@@ -147,5 +148,5 @@ fn one_recording() {
         std::fs::read(std::env::var("RECORDING").expect("RECORDING is set")).expect("read it");
     let outcome =
         packmaster::tools::replay::trace(file, false, &mut std::io::stdout()).expect("replay it");
-    assert!(matches!(outcome, Outcome::Same | Outcome::Survived), "{outcome:?}");
+    assert_matches!(outcome, Outcome::Same | Outcome::Survived);
 }

@@ -1,5 +1,6 @@
 //! The room for a pack on unequal and shared disks, on ext4 and XFS, under a user that is not root.
 
+use std::assert_matches;
 use std::fs;
 
 use cluster_tests::client::{Client, Committed, record};
@@ -140,7 +141,7 @@ fn long_run_a_file_whose_orphans_do_not_fit_stays_until_the_advice_moves_it() {
         client.sync().unwrap();
         others.iter().for_each(|node| cluster.kill(*node));
         let orphan = client.commit(&[(0, record(0, &vec![7; 8 << 20], &[]))]);
-        assert!(matches!(orphan, Ok(Committed::Yes)), "{orphan:?}");
+        assert_matches!(orphan, Ok(Committed::Yes));
         cluster.kill(master);
         others.iter().for_each(|node| cluster.launch(*node));
         cluster

@@ -2,6 +2,7 @@
 //! readers of HTTP pages or Durus clients. A process that claims to be a member, but does not run at that member's
 //! address, must not displace it, and must be named. Files of a node must be readable for its own user only.
 
+use std::assert_matches;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::os::unix::fs::PermissionsExt;
@@ -93,7 +94,7 @@ fn silent_connections_keep_nobody_out() {
     cluster.wait_healthy();
     println!("healthy {:.1} s after a start in a crowd", began.elapsed().as_secs_f64());
     let loaded = Client::connect(durus).and_then(|mut client| client.load(0));
-    assert!(matches!(loaded, Ok(Loaded::Record(_) | Loaded::NoSuchObject)), "{loaded:?}");
+    assert_matches!(loaded, Ok(Loaded::Record(_) | Loaded::NoSuchObject));
     crowds.finish();
     let log = cluster.nodes[slave].log_text();
     let lines = log.lines().filter(|line| line.contains("connection on the peer port closed"));

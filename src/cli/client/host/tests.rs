@@ -1,6 +1,7 @@
 //! Checks the choice of every command on random hosts. The checker states what users rely on, and calls nothing of the
 //! chooser or of `Entry`.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use packmaster_server::security::Role;
@@ -228,7 +229,7 @@ fn neither_a_twin_nor_another_container_stands_in_for_a_node() {
             let found = ids(&targets(choose(&host, purpose)));
             assert!(!found.contains(&10) && !found.contains(&11), "{purpose:?}: {host:#?}");
             let alone = choose(&host[host.len() - 1..], purpose);
-            assert!(matches!(&alone, Nothing(reasons) if reasons.is_empty()), "{alone:?}");
+            assert_matches!(&alone, Nothing(reasons) if reasons.is_empty());
         }
     }
 }

@@ -207,6 +207,8 @@ fn verify_transaction_runs(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use packmaster_core::shelf::testing::{commit, get, put};
     use packmaster_core::shelf::{Shelf, adopt};
     use packmaster_core::storage::Disk;
@@ -248,10 +250,10 @@ mod tests {
         assert_eq!(prove(&bad), [at(1), at(2)]);
         let mut bad = good.clone();
         bad[ends[0] as usize - 1] ^= 1;
-        assert!(matches!(
+        assert_matches!(
             prove(&bad)[..],
             [HashMismatch::Base { .. }, HashMismatch::Transaction { .. }]
-        ));
+        );
     }
 
     /// Stock Durus has appended to the file, and it was adopted again. The second seal covers everything before it.

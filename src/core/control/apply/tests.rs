@@ -1,6 +1,8 @@
 //! Tests of the replicated state as traces of commands, with the expected refusals. Before every command a second state
 //! goes through a snapshot, and must stay equal byte for byte.
 
+use std::assert_matches;
+
 use bytes::Bytes;
 use packmaster_proto::replication;
 
@@ -521,8 +523,9 @@ fn a_disk_is_bound_to_its_node_for_good() {
     trace.no_on(Epoch(1), up(2, 0xbb), "decided in epoch 1");
     for _ in 0..3 {
         let applied = trace.apply_on(Epoch(0), up(1, 0xcc));
-        assert!(
-            matches!(applied, ApplyOutcome::Refused(why) if why.reason.0.contains("another disk"))
+        assert_matches!(
+            applied,
+            ApplyOutcome::Refused(why) if why.reason.0.contains("another disk")
         );
     }
     assert_eq!(trace.history(), ["member up", "member refused"], "once");
@@ -589,11 +592,9 @@ fn history_and_generations_have_limits() {
 fn invalid_bytes_are_refused() {
     let mut state = State::new((1..=3).map(member));
     let refused = state.apply_bytes(4, b"\xff\xff");
-    assert!(
-        matches!(refused, ApplyOutcome::Refused(why) if why.reason.0.contains("not a command"))
-    );
+    assert_matches!(refused, ApplyOutcome::Refused(why) if why.reason.0.contains("not a command"));
     let empty = state.apply_bytes(5, b"");
-    assert!(matches!(empty, ApplyOutcome::Refused(why) if why.reason.0.contains("unknown kind")));
+    assert_matches!(empty, ApplyOutcome::Refused(why) if why.reason.0.contains("unknown kind"));
     assert_eq!(state.applied(), 5);
 }
 

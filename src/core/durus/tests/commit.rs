@@ -1,6 +1,7 @@
 //! Tests `CommitChecker` by example, and then together with sessions and oids: clients move money between objects, on
 //! two nodes that lag behind the master, in random orders.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -183,7 +184,7 @@ fn an_unknown_outcome_is_reported_as_such() {
     assert!(why.contains("the chain ends at 103"), "{why}");
     let mut jumped = checker();
     jumped.reset_to_seq(Seq(500));
-    assert!(matches!(judge(&mut jumped, &ask(103, &[5])), CommitVerdict::Refused(_)));
+    assert_matches!(judge(&mut jumped, &ask(103, &[5])), CommitVerdict::Refused(_));
 }
 
 #[test]
@@ -213,11 +214,11 @@ fn oids_of_other_sessions_and_unknown_oids_are_refused() {
 #[test]
 fn the_master_checks_records_itself() {
     let mut twice = ask(103, &[5, 5]);
-    assert!(matches!(judge(&mut checker(), &twice), CommitVerdict::Refused(_)));
+    assert_matches!(judge(&mut checker(), &twice), CommitVerdict::Refused(_));
     twice.records = vec![(Oid(5), record(6, 0, &[]).1)];
-    assert!(matches!(judge(&mut checker(), &twice), CommitVerdict::Refused(_)));
+    assert_matches!(judge(&mut checker(), &twice), CommitVerdict::Refused(_));
     twice.records = vec![];
-    assert!(matches!(judge(&mut checker(), &twice), CommitVerdict::Refused(_)));
+    assert_matches!(judge(&mut checker(), &twice), CommitVerdict::Refused(_));
 }
 
 #[test]
@@ -271,10 +272,10 @@ fn removed_objects_cannot_be_used_again() {
         judge_on(&mut checker(), &refers(103, &[12, 35, 99]), &context),
         CommitVerdict::Accept
     );
-    assert!(matches!(
+    assert_matches!(
         judge_on(&mut checker(), &ask(103, &[35]), &context),
         CommitVerdict::Refused(_)
-    ));
+    );
 }
 
 /// Regression: until its restart, the master knew what the last pack had dropped, but

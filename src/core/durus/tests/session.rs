@@ -1,5 +1,7 @@
 //! Sessions as traces: what clients send, what the master answers, and what the clients are sent.
 
+use std::assert_matches;
+
 use roaring::RoaringTreemap;
 
 use crate::durus::testing::*;
@@ -366,10 +368,10 @@ fn clients_are_told_of_removed_objects_before_the_master_is_informed() {
     node.store.records.remove(&Oid(3));
     node.store.records.remove(&Oid(4));
     node.sessions.on_objects_packed_away(Generation(2), &removed, &mut node.out);
-    assert!(matches!(
+    assert_matches!(
         node.asked_one(),
         SessionAction::Ask { ask: RequestToMaster::StillCached(_), .. }
-    ));
+    );
     node.send(A, &[load(3), b"S".to_vec(), load(3)].concat());
     node.sync_all();
     assert_eq!(node.sent(A), [b"I".to_vec(), told(&[3, 4]), b"K".to_vec()].concat());
@@ -395,10 +397,10 @@ fn clients_are_told_of_removed_objects_before_the_master_is_informed() {
     );
     // Clients that leave need not be told.
     node.sessions.on_objects_packed_away(Generation(3), &removed, &mut node.out);
-    assert!(matches!(
+    assert_matches!(
         node.asked_one(),
         SessionAction::Ask { ask: RequestToMaster::StillCached(_), .. }
-    ));
+    );
     node.send(A, b"C\0\0\0\0");
     for conn in [B, late] {
         assert_eq!(node.asked(), []);
@@ -465,7 +467,7 @@ fn unused_oids_are_freed_when_the_session_ends() {
     assert_eq!(node.sessions.unused_oids_by_session(), [(1, vec![Oid(7), Oid(8), Oid(9)])]);
     node.apply(&mine, commit_id);
     let freed = RequestToMaster::FreeSession { session: 1 };
-    assert!(matches!(node.asked_one(), SessionAction::Ask { ask, .. } if ask == freed));
+    assert_matches!(node.asked_one(), SessionAction::Ask { ask, .. } if ask == freed);
     assert_eq!(node.sessions.unused_oids_by_session(), []);
     node.sessions.on_connection_closed(B, &mut node.out);
     assert_eq!(node.asked(), [], "B never held an oid");
@@ -547,7 +549,7 @@ fn nothing_remains_of_a_session_that_ends_while_it_waits() {
     node.sessions.on_connection_closed(A, &mut node.out);
     node.sessions.on_connection_closed(B, &mut node.out);
     let freed = RequestToMaster::FreeSession { session: 2 };
-    assert!(matches!(node.asked_one(), SessionAction::Ask { ask, .. } if ask == freed));
+    assert_matches!(node.asked_one(), SessionAction::Ask { ask, .. } if ask == freed);
     node.synced(sync, 10);
     node.sessions.on_oids_granted(id, &[Oid(50)], node.now, &node.store, &mut node.out);
     node.send(A, b"S");
@@ -807,7 +809,7 @@ fn a_visible_commit_is_answered_when_durability_permits() {
     // If the permission takes too long, the client is disconnected with the outcome unknown.
     let (mut node, id) = begun();
     node.later(Limits::default().wait_max_ms);
-    assert!(matches!(node.closed_for(), CloseReason::Unanswered { what: "a commit", .. }));
+    assert_matches!(node.closed_for(), CloseReason::Unanswered { what: "a commit", .. });
     assert!(!node.sessions.is_request_outstanding(id));
 }
 

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use packmaster_proto::control::command::Kind;
 use packmaster_proto::control::member_wait::Cause;
 use packmaster_proto::{control as pb, replication};
@@ -214,8 +216,9 @@ fn a_change_waits_for_one_pack_and_not_for_the_next() {
     assert_eq!(waits(&mut fixture), [(2, Cause::Pack, 0)], "commits wait for this one");
     fixture.heartbeat_mut(1).pack_space = None;
     let decisions = fixture.decide();
-    assert!(
-        matches!(&decisions[..], [ControllerAction::Propose(Kind::Fence(fence))] if fence.voters == [1, 3]),
+    assert_matches!(
+        &decisions[..],
+        [ControllerAction::Propose(Kind::Fence(fence))] if fence.voters == [1, 3],
         "{decisions:?}"
     );
 }

@@ -1,5 +1,7 @@
 //! Tests of the leader's decisions about packs: each sets the state and the heartbeats, and checks what follows.
 
+use std::assert_matches;
+
 use packmaster_proto::control::{self as pb, DamageContent, PackStart, Reason};
 
 use super::super::fixture::{ControllerFixture, bytes20};
@@ -158,8 +160,9 @@ fn no_automatic_pack_outside_its_hours_while_paused_or_after_an_election() {
         until_wall_us: 0,
     }));
     let waits: Vec<ControllerAction> = fixture.decide();
-    assert!(
-        matches!(&waits[..], [ControllerAction::PackWaits { why_blocked: why, .. }] if why.contains("ctl resume"))
+    assert_matches!(
+        &waits[..],
+        [ControllerAction::PackWaits { why_blocked: why, .. }] if why.contains("ctl resume")
     );
     assert_eq!(fixture.decide(), [], "said once");
     fixture.ok(Kind::Pause(pb::Pause {

@@ -1,5 +1,7 @@
 //! Tests of slow elections and promotes, as the leader (node 1) decides about them.
 
+use std::assert_matches;
+
 use packmaster_proto::control::Reason;
 use packmaster_proto::control::command::Kind;
 use packmaster_proto::{control as pb, replication};
@@ -294,7 +296,7 @@ fn a_target_that_keeps_pace_may_lack_the_commits_on_their_way() {
     fixture.heartbeat_mut(2).position = position(7, 42 << 20);
     fixture.set_needs_ms(2, 1000);
     ask(&mut fixture, 2);
-    assert!(matches!(fixture.decide()[..], [ControllerAction::PromoteWaits { .. }]));
+    assert_matches!(fixture.decide()[..], [ControllerAction::PromoteWaits { .. }]);
     fixture.set_needs_ms(2, 200);
     assert_eq!(fence(fixture.decide()).unwrap().0, i32::from(Reason::Promote));
 }

@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::sync::Arc;
 
 use packmaster_proto::admin::admin_request::Verb;
@@ -247,7 +248,7 @@ fn missing_data_is_fetched_again_and_not_taken_for_an_empty_database() {
         promise::write(&*alone, Epoch(4)).unwrap();
         lose(&alone, &[gone]);
         let refused = start(setup_of(1, alone, true), NOW).err();
-        assert!(matches!(refused, Some(StartError::DataLost(_))), "{gone}");
+        assert_matches!(refused, Some(StartError::DataLost(_)), "{gone}");
     }
 }
 

@@ -1,5 +1,6 @@
 //! A pack around damage either writes the bytes that a pack of the undamaged file writes, or names a lost object.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use super::*;
@@ -163,7 +164,7 @@ fn a_transaction_that_was_cut_off_does_not_pass_for_the_one_in_its_place() {
     let tip = file.commit(&[(0, &[2; 9000], &[1]), (0, b"root", &[1])]);
     file.shelf.clear_recent_chain_records();
     file.mem.open(NAME).unwrap().write_at(at, &stale).unwrap();
-    assert!(matches!(file.pack(tip, &[at]), Err(JobError::Lost { oid: Oid(1), .. })));
+    assert_matches!(file.pack(tip, &[at]), Err(JobError::Lost { oid: Oid(1), .. }));
 }
 
 #[test]

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use super::*;
 
 const MB: u64 = 1_000_000;
@@ -63,7 +65,7 @@ fn the_alarm_comes_within_two_minutes_and_stays() {
     ];
     for (nth, verdicts) in all.iter().enumerate() {
         let changes = changes(verdicts);
-        assert!(matches!(changes[..], [60..=110]), "{nth}: {changes:?}");
+        assert_matches!(changes[..], [60..=110], "{nth}: {changes:?}");
         let mut alarms = verdicts.iter().flatten();
         assert!(alarms.all(|alarm| alarm.own_bytes_per_s <= alarm.clients_bytes_per_s));
     }
@@ -99,7 +101,7 @@ fn the_alarm_ends_when_its_cause_does() {
     ];
     for (name, verdicts) in all {
         let changes = changes(&verdicts);
-        assert!(matches!(changes[..], [60..=62, 201..=261]), "{name}: {changes:?}");
+        assert_matches!(changes[..], [60..=62, 201..=261], "{name}: {changes:?}");
     }
 }
 

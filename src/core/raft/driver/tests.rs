@@ -1,5 +1,6 @@
 //! Tests of drivers with real logs on disks in memory. The network is a list of messages.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
@@ -382,7 +383,7 @@ fn leadership_is_handed_over() {
     assert_eq!(cluster.leaders(), [1], "a leader does not forget itself");
     cluster.driver(1).transfer_leader(NodeId(3));
     let dropped = cluster.driver(1).propose(b"x".to_vec());
-    assert!(matches!(dropped, Err(DriverError::Dropped)));
+    assert_matches!(dropped, Err(DriverError::Dropped));
     cluster.settle();
     assert_eq!(cluster.leaders(), [3]);
     cluster.propose(3, 1);
@@ -507,7 +508,7 @@ fn invalid_messages_and_senders_are_refused() {
     cluster.driver(1).set_members(&members, &[], NodeId(9));
     for message in [beat(9, 1, 8), beat(1, 1, 8), beat(2, 3, 8), beat(2, 1, 2), beat(2, 1, 0)] {
         let refused = cluster.driver(1).step(&message);
-        assert!(matches!(refused, Err(DriverError::Refused { .. })), "{message:?}");
+        assert_matches!(refused, Err(DriverError::Refused { .. }), "{message:?}");
     }
     let mut answer = beat(2, 1, 4);
     answer.index = 1000;
@@ -588,14 +589,14 @@ fn numbers_far_ahead_are_ignored_and_not_stored() {
             RaftMessage { log_term: far, ..request.clone() },
         ] {
             let told = cluster.driver(2).step(&wrong);
-            assert!(matches!(told, Err(DriverError::Disbelieved { from: 1, .. })), "{told:?}");
+            assert_matches!(told, Err(DriverError::Disbelieved { from: 1, .. }));
         }
         let candidate = RaftMessage { term: term + 1, index: far, ..request.clone() };
         let told = cluster.driver(2).step(&candidate);
-        assert!(matches!(told, Err(DriverError::Claimed { .. })), "{told:?}");
+        assert_matches!(told, Err(DriverError::Claimed { .. }));
         let forgotten = RaftMessage { commit: far, ..heartbeat.clone() };
         let told = cluster.driver(2).step(&forgotten);
-        assert!(matches!(told, Err(DriverError::Claimed { .. })), "{told:?}");
+        assert_matches!(told, Err(DriverError::Claimed { .. }));
         let answer = RaftMessage { from: 2, to: 1, index: far, ..message(4) };
         assert!(cluster.driver(1).step(&answer).is_err());
     }
@@ -628,7 +629,7 @@ fn a_log_that_contradicts_what_is_committed_accuses_its_sender() {
         ..Default::default()
     };
     let told = cluster.driver(2).step(&append);
-    assert!(matches!(told, Err(DriverError::Contradicts { from: 3, .. })), "{told:?}");
+    assert_matches!(told, Err(DriverError::Contradicts { from: 3, .. }));
     cluster.propose(1, 1);
     cluster.assert_same();
 }

@@ -1,5 +1,7 @@
 //! Tests the log with torn files, flipped bits, and crashes at every step.
 
+use std::assert_matches;
+
 use bytes::Bytes;
 
 use super::super::test_disk::{TestDisk, UnsyncedDataSurvival};
@@ -101,7 +103,7 @@ fn every_truncation_of_either_or_both_copies_is_survived() {
     let check = |a: usize, b: usize| {
         let result = recover(&pair(&file[..a], &file[..b]));
         match expect(a.max(b)) {
-            0 => assert!(matches!(result, Err(RaftLogError::Corrupt { .. })), "{a} {b}"),
+            0 => assert_matches!(result, Err(RaftLogError::Corrupt { .. }), "{a} {b}"),
             count => assert_eq!(result.unwrap(), states[count - 1], "{a} {b}"),
         }
     };
@@ -208,7 +210,7 @@ fn crash_at_each_change(last: &RaftRecord) {
         if acknowledged {
             return;
         }
-        assert!(matches!(log.append(&record(9)), Err(RaftLogError::Failed)));
+        assert_matches!(log.append(&record(9)), Err(RaftLogError::Failed));
     }
 }
 

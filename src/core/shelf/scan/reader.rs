@@ -100,6 +100,8 @@ pub(super) fn hash_and_checksum_prefix(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::storage::Disk;
     use crate::storage::mem::MemDisk;
@@ -129,10 +131,10 @@ mod tests {
             reader.buffered_bytes_from(0).is_empty()
                 && reader.buffered_bytes_from(u64::MAX).is_empty()
         );
-        assert!(matches!(
+        assert_matches!(
             reader.bytes(5 * READ_CHUNK_BYTES as u64, 78),
             Err(DiskError::Short { .. })
-        ));
+        );
         file.truncate(2 * READ_CHUNK_BYTES as u64).unwrap();
         assert!(reader.bytes(100, 3 * READ_CHUNK_BYTES).is_err());
         assert!(content[100..].starts_with(reader.buffered_bytes_from(100)));

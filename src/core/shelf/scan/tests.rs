@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use super::end::contains_chain_record;
 use super::*;
 use crate::shelf::damage::unwritten::SECTOR_BYTES;
@@ -68,7 +70,7 @@ fn bytes_missing_in_the_middle_are_corruption() {
     for at in ends[0]..ends[2] {
         let mut bad = bytes.clone();
         bad.remove(at as usize);
-        assert!(matches!(open(&bad), Err(ShelfError::Corrupt { .. })), "byte {at} removed");
+        assert_matches!(open(&bad), Err(ShelfError::Corrupt { .. }), "byte {at} removed");
     }
 }
 
@@ -78,7 +80,7 @@ fn a_zeroed_length_is_corruption_if_the_chain_record_is_complete() {
     let last = ends[2] as usize;
     let mut bad = bytes.clone();
     bad[last..last + 8].fill(0);
-    assert!(matches!(open(&bad), Err(ShelfError::Corrupt { .. })));
+    assert_matches!(open(&bad), Err(ShelfError::Corrupt { .. }));
     bad.truncate(bytes.len() - 1);
     let torn = TornTail { offset: ends[2], len: bad.len() as u64 - ends[2] };
     assert_eq!(open(&bad).unwrap(), (ends[2], Some(torn)));
@@ -139,10 +141,7 @@ fn transactions_of_stock_durus_are_adopted_as_a_new_generation() {
     let end = ends[3];
     bytes.extend_from_slice(&plain_transaction(&[(9, b"foreign", &[])]));
     bytes.extend_from_slice(&[0; 8]);
-    assert!(matches!(
-        open(&bytes),
-        Err(ShelfError::ForeignTail { offset, .. }) if offset == end
-    ));
+    assert_matches!(open(&bytes), Err(ShelfError::ForeignTail { offset, .. }) if offset == end);
     let disk = MemDisk::new();
     put(&disk, "f", &bytes);
     let adopted = adopt(&disk, "f").unwrap();
@@ -154,7 +153,7 @@ fn transactions_of_stock_durus_are_adopted_as_a_new_generation() {
     assert_eq!(&shelf.load(Oid(4)).unwrap().unwrap()[12..16], b"four");
     assert_eq!(commit(&mut shelf, &[(10, b"", &[])]), Seq(4));
     assert_eq!(Shelf::open(&disk, "f").unwrap().shelf.tip(), shelf.tip());
-    assert!(matches!(adopt(&disk, "f"), Err(ShelfError::AlreadyChained { .. })));
+    assert_matches!(adopt(&disk, "f"), Err(ShelfError::AlreadyChained { .. }));
     // Each flipped bit in such a file is found, too.
     let bytes = get(&disk, "f");
     for bit in 0..bytes.len() * 8 {
@@ -213,17 +212,17 @@ fn a_torn_transaction_of_stock_durus_is_reported_as_torn() {
 #[test]
 fn plain_files_are_recognised_even_if_torn() {
     let plain = plain_file(&[(0, b"root", &[])], &[&[(1, b"", &[])]]);
-    assert!(matches!(open(&plain), Err(ShelfError::Plain { .. })));
-    assert!(matches!(open(&plain[..plain.len() - 1]), Err(ShelfError::Plain { .. })));
-    assert!(matches!(open(b"SHELF-1\n"), Err(ShelfError::NotShelf { .. })));
-    assert!(matches!(open(b""), Err(ShelfError::NotShelf { .. })));
-    assert!(matches!(open(b"DFS20\0\0\0\0\0\0\0\0\0\0\0\0"), Err(ShelfError::NotShelf { .. })));
+    assert_matches!(open(&plain), Err(ShelfError::Plain { .. }));
+    assert_matches!(open(&plain[..plain.len() - 1]), Err(ShelfError::Plain { .. }));
+    assert_matches!(open(b"SHELF-1\n"), Err(ShelfError::NotShelf { .. }));
+    assert_matches!(open(b""), Err(ShelfError::NotShelf { .. }));
+    assert_matches!(open(b"DFS20\0\0\0\0\0\0\0\0\0\0\0\0"), Err(ShelfError::NotShelf { .. }));
 }
 
 #[test]
 fn a_file_that_uses_the_reserved_oid_is_refused() {
     let plain = plain_file(&[(0, b"root", &[])], &[&[(u64::MAX, b"mine", &[])]]);
-    assert!(matches!(open(&plain), Err(ShelfError::Corrupt { .. })));
+    assert_matches!(open(&plain), Err(ShelfError::Corrupt { .. }));
     // The same for a reference, also in the base. That was not checked once: such a file was adopted and could never be
     // packed.
     let refers = [(0, &b"root"[..], &[3, u64::MAX][..])];
@@ -258,7 +257,7 @@ fn a_base_of_many_reads_is_listed_and_hashed_whole() {
     let offset = FIRST_RECORD_OFFSET + (0..1500).map(|oid| 36 + len(oid) as u64).sum::<u64>();
     records[1500].2 = &[u64::MAX];
     let refused = open(&plain_file(&records, &[]));
-    assert!(matches!(refused, Err(ShelfError::Corrupt { offset: at, .. }) if at == offset));
+    assert_matches!(refused, Err(ShelfError::Corrupt { offset: at, .. }) if at == offset);
 }
 
 #[test]
@@ -332,7 +331,7 @@ fn an_unused_file_is_hashed_if_it_ends_in_a_chain_record() {
         assert!(scan(&unhashed).whole_hash().is_none());
         assert_eq!(sealed_at(&unhashed).unwrap().0, seal);
         unhashed[seal - 20] ^= 1;
-        assert!(matches!(sealed_at(&unhashed), Err(ShelfError::Corrupt { .. })));
+        assert_matches!(sealed_at(&unhashed), Err(ShelfError::Corrupt { .. }));
     }
 }
 

@@ -65,6 +65,8 @@ impl FileChainVerifier {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::shelf::Shelf;
     use crate::shelf::testing::{commit, get, put};
@@ -120,7 +122,7 @@ mod tests {
     fn a_file_with_another_or_a_shorter_history_is_refused() {
         let (disk, shelf, until) = file();
         let other = Tip { chain: shelf.tip().chain, ..until };
-        assert!(matches!(run(&disk, other), Err(ShelfError::Corrupt { .. })));
+        assert_matches!(run(&disk, other), Err(ShelfError::Corrupt { .. }));
         let mut cut = get(&disk, "f");
         cut.truncate(until.offset as usize - 1);
         put(&disk, "f", &cut);

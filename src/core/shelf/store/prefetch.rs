@@ -187,6 +187,8 @@ impl RecordLocation<'_> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::shelf::testing::{commit, plain_file, put, record};
     use crate::shelf::{Shelf, adopt};
@@ -263,7 +265,7 @@ mod tests {
         let read = prefetch(&shelf, &[2, 8]);
         shelf.add_prefetched(read);
         assert!(!shelf.has_doubts());
-        assert!(matches!(shelf.load_cached(Oid(2)), Err(ShelfError::Corrupt { .. })));
+        assert_matches!(shelf.load_cached(Oid(2)), Err(ShelfError::Corrupt { .. }));
         assert!(shelf.has_doubts());
         assert_eq!(shelf.load_cached(Oid(8)).unwrap(), Some(record(8, b"eight", &[])));
     }

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use super::*;
 use crate::shelf::testing::{append, commit, get, plain_file, put, record};
 use crate::shelf::{TransactionKind, adopt};
@@ -144,7 +146,7 @@ fn ranges_are_whole_transactions_from_file_and_memory() {
     assert_eq!(seqs(&shelf.read_range(start + one, 4 * one - 1).unwrap()), [2, 3, 4]);
     assert_eq!(seqs(&shelf.read_range(start + 4 * one, 2 * one).unwrap()), [5, 6]);
     assert_eq!(shelf.read_range(shelf.tip().offset, 10).unwrap(), Bytes::new());
-    assert!(matches!(shelf.read_range(start + 1, 9), Err(ShelfError::NotBoundary { .. })));
+    assert_matches!(shelf.read_range(start + 1, 9), Err(ShelfError::NotBoundary { .. }));
 }
 
 #[test]
@@ -255,7 +257,7 @@ fn adoption_refuses_a_wrong_offset_map() {
         let mut bad = good.clone();
         bad[map + 24 + slot] ^= 1;
         put(&disk, "f", &bad);
-        assert!(matches!(adopt(&disk, "f"), Err(ShelfError::Corrupt { .. })), "slot {slot}");
+        assert_matches!(adopt(&disk, "f"), Err(ShelfError::Corrupt { .. }), "slot {slot}");
         assert_eq!(get(&disk, "f"), bad, "nothing is written");
     }
     put(&disk, "f", &good);
@@ -277,7 +279,7 @@ fn the_verified_part_of_a_damaged_file_can_be_opened() {
         bad[at as usize] ^= 0x40;
         put(&disk, "f", &bad);
         let (opened, damage) = Shelf::open_proved(&disk, "f").unwrap();
-        assert!(matches!(damage, Some(ShelfError::Corrupt { .. })));
+        assert_matches!(damage, Some(ShelfError::Corrupt { .. }));
         let before = tips.iter().rfind(|tip| tip.offset <= at).unwrap();
         assert_eq!(opened.shelf.tip(), *before);
         assert_eq!(

@@ -1,5 +1,6 @@
 //! An opened file has a checksum for each of its bytes.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use crate::shelf::testing::{Objects, commit, get, plain_file, plain_transaction, put, record};
@@ -87,7 +88,7 @@ fn damaged_objects_of_an_open_file_are_not_loaded() {
         let before = shelf.load(Oid(oid)).unwrap().unwrap();
         flip(&mem, at);
         let error = shelf.load(Oid(oid)).unwrap_err();
-        assert!(matches!(error, ShelfError::Io(DiskError::Rot { .. })), "{error}");
+        assert_matches!(error, ShelfError::Io(DiskError::Rot { .. }), "{error}");
         flip(&mem, at);
         assert_eq!(shelf.load(Oid(oid)).unwrap().unwrap(), before);
     }
@@ -108,7 +109,7 @@ fn the_verified_part_of_a_damaged_file_has_checksums() {
 
     let disk = CheckedDisk::new(Arc::new(mem.clone()));
     let (opened, damage) = Shelf::open_proved(&disk, NAME).unwrap();
-    assert!(matches!(damage, Some(ShelfError::Corrupt { .. })));
+    assert_matches!(damage, Some(ShelfError::Corrupt { .. }));
     let (file, torn) = (opened.shelf.file(), opened.torn.unwrap());
     let bad = file.bad_blocks().unwrap().unwrap();
     assert_eq!(bad.offsets, [rotten / CHECK_BLOCK * CHECK_BLOCK]);

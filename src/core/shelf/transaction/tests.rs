@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use super::*;
 use crate::shelf::testing::record;
 
@@ -22,7 +24,7 @@ fn a_built_transaction_is_parsed_and_verified() {
     assert_eq!(tx.records[0].record(&built.bytes), &record(1, b"one", &[2, 3])[..]);
     let found: Vec<_> = refs(tx.records[0].record(&built.bytes)).unwrap().collect();
     assert_eq!(found, [Oid(2), Oid(3)]);
-    assert!(matches!(verify(&Chain::ZERO, &built.bytes), Err(TxError::WrongChain { .. })));
+    assert_matches!(verify(&Chain::ZERO, &built.bytes), Err(TxError::WrongChain { .. }));
 }
 
 #[test]
@@ -55,7 +57,7 @@ fn every_bit_flip_and_every_truncation_is_detected() {
         assert!(verify(&prev, &bytes).is_err(), "bit {bit}");
     }
     for len in 0..built.bytes.len() {
-        assert!(matches!(parse(&built.bytes[..len]), Err(TxError::Short { .. })), "{len} bytes");
+        assert_matches!(parse(&built.bytes[..len]), Err(TxError::Short { .. }), "{len} bytes");
     }
 }
 
@@ -66,7 +68,7 @@ fn transactions_are_split_by_their_lengths() {
     let cut: Vec<_> = split_transactions(&two).map(|tx| tx.unwrap().len()).collect();
     assert_eq!(cut, [built.bytes.len(), 8, built.bytes.len()]);
     let last = split_transactions(&two[..two.len() - 1]).last().unwrap();
-    assert!(matches!(last, Err(TxError::Short { .. })));
+    assert_matches!(last, Err(TxError::Short { .. }));
     assert_eq!(split_transactions(&[1, 2]).count(), 1);
 }
 
@@ -98,7 +100,7 @@ fn a_plain_transaction_must_not_contain_a_chain_preamble() {
     let (_, built) = sample();
     assert!(parse_plain_into(&built.bytes, &mut records).is_err());
     let disguised = crate::shelf::testing::plain_transaction(&[(1, &PREAMBLE, &[])]);
-    assert!(matches!(parse_plain_into(&disguised, &mut records), Err(TxError::ChainRecord(_))));
+    assert_matches!(parse_plain_into(&disguised, &mut records), Err(TxError::ChainRecord(_)));
 }
 
 #[test]

@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::sync::atomic::AtomicBool;
 
 use super::*;
@@ -54,8 +55,9 @@ fn a_read_returns_the_written_bytes_or_names_the_damaged_block() {
         } else {
             let wanted = len as u64;
             let error = read(&file, at as u64, len).unwrap_err();
-            assert!(
-                matches!(error, DiskError::Short { offset, wanted: w, .. } if (offset, w) == (at as u64, wanted)),
+            assert_matches!(
+                error,
+                DiskError::Short { offset, wanted: w, .. } if (offset, w) == (at as u64, wanted),
                 "{error}"
             );
         }
@@ -414,7 +416,7 @@ fn reads_from_memory_are_checked() {
     flip(&mem, NAME, CHECK_BLOCK + 5);
     expect_rot(cached(100, 5000), CHECK_BLOCK);
     mem.evict(true);
-    assert!(matches!(cached(0, 100), Err(DiskError::NotCached { .. })));
+    assert_matches!(cached(0, 100), Err(DiskError::NotCached { .. }));
 }
 
 #[test]

@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc;
 use std::thread;
@@ -43,7 +44,7 @@ fn reading_past_the_end_is_short_and_never_zeros() {
     let file = disk.create("x").unwrap();
     file.write_at(0, b"12345").unwrap();
     let error = file.read_at(3, &mut [0; 3]).unwrap_err();
-    assert!(matches!(error, DiskError::Short { offset: 3, wanted: 3, .. }), "{error}");
+    assert_matches!(error, DiskError::Short { offset: 3, wanted: 3, .. }, "{error}");
 }
 
 #[test]
@@ -318,13 +319,13 @@ fn a_cached_read_does_not_wait_for_the_disk() {
         file.read_cached(50_000, &mut bytes)
     });
     let read = cold.find(Result::is_err);
-    assert!(matches!(read, Some(Err(DiskError::NotCached { offset: 50_000, .. }))), "{read:?}");
+    assert_matches!(read, Some(Err(DiskError::NotCached { offset: 50_000, .. })));
     file.will_read(50_000, 10_000);
     file.read_at(50_000, &mut bytes).unwrap();
     file.read_cached(50_000, &mut bytes).unwrap();
     // Only an ordinary read can tell whether the file ends there.
     let read = file.read_cached(95_000, &mut bytes);
-    assert!(matches!(read, Err(DiskError::NotCached { .. })), "{read:?}");
+    assert_matches!(read, Err(DiskError::NotCached { .. }));
 }
 
 /// Changes in a removed directory are gone with it. Later syncs must not fail for them.
@@ -335,7 +336,7 @@ fn a_removed_directory_does_not_stop_later_syncs() {
     fs::remove_dir_all(dir.path().join("orphans")).unwrap();
     disk.sync_dir().unwrap();
     fs::remove_dir_all(dir.path()).unwrap();
-    assert!(matches!(disk.sync_dir(), Err(DiskError::Missing { .. })));
+    assert_matches!(disk.sync_dir(), Err(DiskError::Missing { .. }));
     disk.create("b").unwrap();
     disk.sync_dir().unwrap();
 }

@@ -1,5 +1,6 @@
 //! Tests `storage::file_check`, in memory and on a real disk.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use packmaster_core::storage::checked::CheckedDisk;
@@ -172,9 +173,9 @@ fn a_damaged_block_is_copied_and_stays_damaged() {
     under.remove(NAME).unwrap();
     assert_eq!(restore_missing_files(&disk, &look_of(&file)), restored(&[NAME]));
     let mut block = [0; 100];
-    assert!(matches!(file.read_at(5000, &mut block), Err(DiskError::Rot { offset: 4096, .. })));
+    assert_matches!(file.read_at(5000, &mut block), Err(DiskError::Rot { offset: 4096, .. }));
     let opened = disk.open(NAME).unwrap();
-    assert!(matches!(opened.read_at(5000, &mut block), Err(DiskError::Rot { .. })));
+    assert_matches!(opened.read_at(5000, &mut block), Err(DiskError::Rot { .. }));
     assert!(file.read_at(0, &mut block).is_ok());
 }
 

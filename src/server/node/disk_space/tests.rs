@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::cell::Cell;
 
 use packmaster_core::storage::layer::DiskLayer;
@@ -49,7 +50,7 @@ fn only_a_full_disk_makes_the_start_wait() {
         }
     };
     let failed = retry_while_disk_full(&config, &lines.logger(), begin);
-    assert!(matches!(failed, Err(Fails::Otherwise)));
+    assert_matches!(failed, Err(Fails::Otherwise));
     assert_eq!(tries.get(), 2);
     let text = lines.text();
     assert_eq!(text.matches("the disk is full: 1 bytes are needed in").count(), 1, "{text}");

@@ -234,6 +234,8 @@ impl OwnIdentity {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use packmaster_core::node::io::LANES;
 
     use super::*;
@@ -316,7 +318,7 @@ mod tests {
             assert!(why.contains(wanted), "{why}");
         }
         let newcomer = one.admit(&me(9).hello(Lane::Control), &book);
-        assert!(matches!(newcomer, Ok(PeerKind::Newcomer(member)) if member.id == 9));
+        assert_matches!(newcomer, Ok(PeerKind::Newcomer(member)) if member.id == 9);
         two.check_answer(&one.hello(Lane::Live), &config.members[0]).unwrap();
         let why =
             two.check_answer(&one.hello(Lane::Live), &config.members[2]).unwrap_err().to_string();

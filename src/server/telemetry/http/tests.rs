@@ -1,5 +1,7 @@
 //! Tests the pages over a real socket, for a node with given answers.
 
+use std::assert_matches;
+
 use packmaster_core::admin::status_reply;
 use packmaster_core::admin::view::ClusterView;
 use packmaster_core::types::NodeId;
@@ -81,7 +83,7 @@ async fn a_master_that_is_cut_off_is_healthy_but_takes_no_clients() {
 #[tokio::test]
 async fn balancers_learn_of_a_stuck_core() {
     let stuck = |_: AdminRequest| std::future::pending::<AdminReply>();
-    assert!(matches!(judge_with_retries(stuck, is_ready).await, Err(NoStatus::NoAnswer)));
+    assert_matches!(judge_with_retries(stuck, is_ready).await, Err(NoStatus::NoAnswer));
 }
 
 #[tokio::test]

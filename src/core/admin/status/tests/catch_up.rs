@@ -1,5 +1,7 @@
 //! Nodes that are in sync, but not current.
 
+use std::assert_matches;
+
 use packmaster_proto::control::CatchUpReport;
 
 use super::*;
@@ -84,7 +86,7 @@ fn a_slave_is_unready_only_for_its_own_lasting_lag_and_the_master_never() {
     lag(&mut view, 3);
     assert!(is_ready(&status(&view)).is_ok());
     view.own = NodeId(3);
-    assert!(matches!(is_ready(&status(&view)), Err(ReadinessFailure::Behind(_))));
+    assert_matches!(is_ready(&status(&view)), Err(ReadinessFailure::Behind(_)));
     assert!(check_is_slave(&status(&view), None).is_err());
     lag(&mut view, 3).is_lasting = false;
     assert!(is_ready(&status(&view)).is_ok());

@@ -2,6 +2,8 @@
 
 mod competing;
 
+use std::assert_matches;
+
 use roaring::RoaringTreemap;
 
 use super::FAILURES_MAX;
@@ -119,7 +121,7 @@ fn a_sync_whose_turn_does_not_come_is_answered_before_the_client_is_disconnected
     node.later(Limits::default().wait_max_ms / 2);
     node.sync_all();
     assert_eq!(node.sent(A), told(&[]));
-    assert!(matches!(node.asked_one(), SessionAction::Release { .. }));
+    assert_matches!(node.asked_one(), SessionAction::Release { .. });
 }
 
 #[test]
@@ -188,7 +190,7 @@ fn a_sync_at_once_continues_the_turn_and_a_later_one_ends_it() {
     node.later(SYNC_AT_ONCE_MS);
     node.send(A, b"S");
     node.sync_all();
-    assert!(matches!(node.asked_one(), SessionAction::Release { .. }));
+    assert_matches!(node.asked_one(), SessionAction::Release { .. });
     (0..5).for_each(|_| assert_eq!(served(&mut node, b"S"), None));
 }
 

@@ -1,5 +1,6 @@
 //! Tests of elections when files are damaged or gone.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 
 use packmaster_proto::control as pb;
@@ -164,17 +165,18 @@ fn the_state_refuses_an_election_by_too_few() {
     assert_eq!(apply(&|elect| elect.reported = vec![1, 3]), ApplyOutcome::Changed);
     for lives in [0, 7] {
         let refused = apply(&|elect| elect.lives = lives);
-        assert!(
-            matches!(&refused, ApplyOutcome::Refused(why) if why.reason.0.contains("less than half")),
-            "{refused:?}"
+        assert_matches!(
+            &refused,
+            ApplyOutcome::Refused(why) if why.reason.0.contains("less than half")
         );
     }
-    assert!(
-        matches!(apply(&|elect| elect.reported = vec![2]), ApplyOutcome::Refused(_)),
+    assert_matches!(
+        apply(&|elect| elect.reported = vec![2]),
+        ApplyOutcome::Refused(_),
         "not the elected"
     );
     let stranger = apply(&|elect| (elect.reported, elect.lives) = (vec![1, 9], 0));
-    assert!(matches!(stranger, ApplyOutcome::Refused(_)), "a stranger's report counts for nothing");
+    assert_matches!(stranger, ApplyOutcome::Refused(_), "a stranger's report counts for nothing");
 }
 
 /// While the master is healthy, nothing else would start a new epoch, and the node would recover forever.

@@ -122,6 +122,7 @@ impl StartupQueue {
 
 #[cfg(test)]
 mod tests {
+
     use bytes::Bytes;
 
     use super::*;

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use packmaster_proto::replication::{Position, Tip};
 
 use super::*;
@@ -183,7 +185,7 @@ fn a_disk_that_is_late_with_the_first_part_of_a_long_transaction_is_behind_withi
 fn a_disk_that_stands_still_is_behind_whatever_its_gap() {
     let values = Slave::current().run(10_000, 100, 0);
     assert_eq!(first_ms(&values, |value| !value.is_current()), Some(4100));
-    assert!(matches!(values.last(), Some(CatchUp::FallingBehind(_))));
+    assert_matches!(values.last(), Some(CatchUp::FallingBehind(_)));
 }
 
 #[test]

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use super::*;
 use crate::shelf::adopt;
 use crate::shelf::testing::{commit, get, plain_file, put};
@@ -104,7 +106,7 @@ fn no_bytes_are_copied_from_another_database() {
     put(&disk, NAME, &bad);
     for copy in [None, Some(copy_of(&other))] {
         let refused = repair(&disk, NAME, copy.as_ref());
-        assert!(matches!(refused, Err(ShelfError::Corrupt { .. })), "{refused:?}");
+        assert_matches!(refused, Err(ShelfError::Corrupt { .. }));
         assert!(get(&disk, NAME) == bad);
     }
 }

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use packmaster_core::durus;
 use packmaster_proto::control::Beat;
 use packmaster_proto::control::peer_message::Kind;
@@ -66,10 +68,10 @@ async fn an_idle_link_sends_pulses_without_the_core() {
         frame = timeout(TEST_WAIT_LIMIT, frames.next(1 << 20)) => frame.unwrap().unwrap().unwrap(),
     };
     let message: PeerMessage = frame::decode("message", frame).unwrap();
-    assert!(matches!(
+    assert_matches!(
         message.kind,
         Some(Kind::Pulse(Pulse { after_ms: 20..=50, asks: false, answers: false }))
-    ));
+    );
 }
 
 /// Regression: the control lane fails, and messages that wait on other lanes are dropped, although their

@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::sync::Arc;
 
 use super::*;
@@ -187,7 +188,7 @@ fn only_one_request_for_a_pack_is_open_at_a_time() {
     core.clients.on_master_reply(NodeId(2), reply, &mut core.cx);
     assert!(asked(&core).is_empty());
     client_says(&mut core, CLIENT, b"P");
-    assert!(matches!(asked(&core)[..], [next] if next > first));
+    assert_matches!(asked(&core)[..], [next] if next > first);
 }
 
 /// Regression: a master that has heard of the end of a session does not answer its request for oids, so the

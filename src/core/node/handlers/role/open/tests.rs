@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::sync::Arc;
 
 use packmaster_proto::control::command::Kind as Command;
@@ -713,6 +714,6 @@ fn a_commit_that_was_refused_for_lack_of_space_is_refused_again_for_that_cause()
         crate::durus::FinalRefusal::NoSpace,
     );
     let said = answers(hears(&mut core, at(3), 2, stores(4, 4, &[1], base)));
-    assert!(matches!(said[..], [(4, Answer::Conflict(pb::Conflict { no_space: true, .. }))]));
+    assert_matches!(said[..], [(4, Answer::Conflict(pb::Conflict { no_space: true, .. }))]);
     assert_eq!(core.cx.file.tip().seq, base);
 }
