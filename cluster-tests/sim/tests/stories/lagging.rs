@@ -168,3 +168,35 @@ scenario!(
         cluster.end_import();
     }
 );
+
+scenario!(
+    /// The client comes at once, and waits for longer than the bound. Meanwhile the node says that it is not ready.
+    #[seeds(2, may_miss = 0)]
+    fn a_node_that_has_missed_a_pack_is_ready_only_when_it_can_serve(setup: &mut Setup) {
+        let cluster = setup.with_speeds().with_shipped_wait_limit().start_voters(3);
+        cluster.commit(3);
+        let [master, absent] = cluster.master_and_slaves();
+        cluster.kill(absent);
+        cluster.pack();
+        cluster.start_import(master, 900_000, 30);
+        cluster.pass(seconds(3));
+        cluster.dismiss_clients();
+        cluster.limit_disk(absent, 4);
+        cluster.bring_back(absent);
+        let client = cluster.add_client(absent);
+        cluster.begin_commit(client);
+        let is_served = |cluster: &Scenario| cluster.client(client).plans_are_done();
+        let is_early = cluster.happens_within(seconds(8), is_served);
+        cluster.expect("the client waits for long", !is_early);
+        for _ in 0..400 {
+            if cluster.says_ready(absent) {
+                break;
+            }
+            cluster.pass(millis(100));
+        }
+        cluster.expect("the node is ready", cluster.says_ready(absent));
+        let is_in_time = cluster.happens_within(seconds(5), is_served);
+        cluster.require(is_in_time, "violated ClaimKeepsItsTime: the client of a ready node waits");
+        cluster.end_import();
+    }
+);

@@ -50,8 +50,22 @@ pub(super) struct CatchUpChecker {
 
 struct Reader {
     client: usize,
-    /// When its node has last said that it is ready.
-    ready_at_us: u64,
+    readiness: ReadinessDuringWait,
+}
+
+/// When a node has first said that it is ready although its client had waited through the time of grace.
+#[derive(Default)]
+struct ReadinessDuringWait(Option<u64>);
+
+impl ReadinessDuringWait {
+    /// Takes one look at the node. Returns whether its client has waited too long since it said that.
+    fn is_refuted(&mut self, is_ready: bool, grace_ends_us: u64, now_us: u64) -> bool {
+        self.0.take_if(|at_us| *at_us <= grace_ends_us);
+        if is_ready && now_us > grace_ends_us {
+            self.0.get_or_insert(now_us);
+        }
+        self.0.is_some_and(|at_us| now_us > at_us + CATCH_UP_US)
+    }
 }
 
 /// A failure that the status said the cluster would survive, until a client commits again.
@@ -71,7 +85,7 @@ struct Finding {
 impl World {
     pub(super) fn add_readers_at_nodes(&mut self) {
         for node in 0..self.options.data_nodes() {
-            let reader = Reader { client: self.add_reader(node), ready_at_us: 0 };
+            let reader = Reader { client: self.add_reader(node), readiness: Default::default() };
             self.busy.catch_up.readers.insert(node, reader);
         }
     }
@@ -214,14 +228,12 @@ impl World {
         let grace_us = self.lag_of(node).unnoticed_us() + READY_GRACE_US + NEWS_US;
         let checker = &mut self.busy.catch_up;
         let Some(reader) = checker.readers.get_mut(&node) else { return };
-        if is_ready(&report.status).is_ok() && !is_master {
-            reader.ready_at_us = now;
-        }
         let client = &self.clients[reader.client];
         let Some(pace) = client.pace.as_ref().filter(|_| !client.is_idle()) else { return };
         let since_us = pace.asked_us.max(checker.hardship_at_us).max(checker.unsettled_at_us);
+        let is_ready = is_ready(&report.status).is_ok() && !is_master;
         assert!(
-            reader.ready_at_us <= since_us + grace_us || now <= since_us + grace_us + CATCH_UP_US,
+            !reader.readiness.is_refuted(is_ready, since_us + grace_us, now),
             "violated ClaimKeepsItsTime: n{} has said that it is ready, and its client waits for {} ms ({})",
             node + 1,
             (now - pace.asked_us) / 1000,
@@ -283,5 +295,24 @@ impl World {
             node + 1,
             self.ledger.describe()
         );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The first second at which the checker objects to a wait whose grace ends after 6 s.
+    fn first_objection(is_ready_at: impl Fn(u64) -> bool) -> Option<u64> {
+        let mut readiness = ReadinessDuringWait::default();
+        (0..60).find(|s| readiness.is_refuted(is_ready_at(*s), 6 * SECOND_US, s * SECOND_US))
+    }
+
+    #[test]
+    fn the_bound_counts_from_the_first_readiness_after_the_grace() {
+        assert_eq!(first_objection(|_| true), Some(13));
+        assert_eq!(first_objection(|second| second == 7), Some(13));
+        assert_eq!(first_objection(|second| second >= 15), Some(21));
+        assert_eq!(first_objection(|second| second <= 6), None);
     }
 }
