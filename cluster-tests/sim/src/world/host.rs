@@ -136,6 +136,8 @@ impl Clocks {
 pub(super) struct Link {
     /// No connection is made before this time.
     pub(super) dials_at: u64,
+    /// The other end has refused a call, since the caller was no member.
+    pub(super) was_turned_away: bool,
     pub(super) up: bool,
     pub(super) to_life: u64,
     pub(super) era: u64,

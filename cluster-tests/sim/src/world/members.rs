@@ -77,6 +77,7 @@ impl World {
         if self.hosts[to].book.contains(&from) {
             return false;
         }
+        self.link(from, to).was_turned_away = true;
         let disk_uuid = Bytes::copy_from_slice(&self.hosts[from].disk_uuid);
         let member = Member { disk_uuid, ..self.member(from) };
         let last_node = self.hosts[from].last_node;

@@ -210,7 +210,7 @@ impl World {
         let number = lane as usize;
         let now = self.now;
         let way = (flight.from, flight.to);
-        let takes_us = self.lane_us(way, lane, || flight.message.encoded_len() as u64);
+        let takes_us = self.lane_us(way, lane, || scaled_bytes(&flight.message));
         let delay = match takes_us {
             0 => delay,
             _ => {
@@ -379,6 +379,11 @@ impl World {
                 self.put(from, Input::PeerDown { peer, refused: false });
             }
             self.put(from, Input::PeerUp { peer });
+            if std::mem::take(&mut self.link(to, from).was_turned_away) {
+                // As in the shell, the first call of a member ends the pause of a node that it has turned away.
+                let after = self.rng.delay(500, 30_000);
+                self.at(after, Event::Dial { from: to, life: to_life, to: from });
+            }
             return;
         }
         let refused = open && !there && powered;
@@ -408,6 +413,15 @@ impl World {
             self.fly(flight);
         }
     }
+}
+
+/// The length that takes time on a link. The padding of a probe has its real size, and links are `SCALE` times slower.
+fn scaled_bytes(message: &PeerMessage) -> u64 {
+    let padding = match &message.kind {
+        Some(Kind::Keepalive(keepalive)) => keepalive.padding.len() as u64,
+        _ => 0,
+    };
+    message.encoded_len() as u64 - padding + padding / physics::SCALE
 }
 
 /// Whether a message leads to a decision. Such messages name the object that they are about, so they may arrive late,

@@ -96,3 +96,23 @@ scenario!(
         cluster.dismiss_clients();
     }
 );
+
+scenario!(
+    /// A waiting client makes all nodes probe their links. A probe must not delay the pulses behind it so much that
+    /// the nodes become more patient with their master.
+    #[seeds(4, may_miss = 0)]
+    fn probes_on_fast_links_do_not_delay_the_next_failover(setup: &mut Setup) {
+        let cluster = setup.with_speeds().for_slow_links().start_voters(4);
+        cluster.commit(3);
+        let [master, slave] = cluster.master_and_slaves();
+        cluster.pass(seconds(3));
+        cluster.stall_lane(master, slave, Lane::Live);
+        cluster.pass(millis(1500));
+        cluster.end_stall(master, slave);
+        cluster.pass(millis(1500));
+        cluster.freeze_for(master, millis(1500));
+        let elections = cluster.elections_within(millis(120));
+        cluster.require(elections > 0, "violated SilenceAdapts: probes have delayed a failover");
+        cluster.pass(seconds(3));
+    }
+);

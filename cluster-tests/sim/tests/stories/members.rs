@@ -1,5 +1,7 @@
 //! An administrator adds and removes voters.
 
+use packmaster_proto::admin::AddMember;
+use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::control::Lane;
 use packmaster_sim::scenario::{Setup, millis, seconds};
 
@@ -145,5 +147,24 @@ scenario!(
             "violated Liveness: the leader waits for a successor that lacks the log",
         );
         cluster.stop_losing_raft_messages();
+    }
+);
+
+scenario!(
+    /// It has been turned away before, and pauses between its calls.
+    #[seeds(6, may_miss = 0)]
+    fn an_added_node_answers_at_once(setup: &mut Setup) {
+        let cluster = setup.changing_members().start_voters(3);
+        cluster.commit(3);
+        cluster.pass(seconds(3));
+        let master = cluster.master();
+        cluster.request(
+            master,
+            Verb::AddMember(AddMember { node: "n4".into(), ..Default::default() }),
+        );
+        cluster.pass(millis(300));
+        let answers = cluster.status_json(master)["nodes"][3]["answering"] == true;
+        cluster.require(answers, "violated WorkHarmsNobody: a node that joins is taken for down");
+        cluster.pass(seconds(3));
     }
 );
