@@ -39,6 +39,26 @@ fn each_of_two_voters_moves_although_the_other_has_no_majority() {
 }
 
 #[test]
+fn a_member_that_returns_on_a_disk_from_before_its_move_is_no_duplicate() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let [_first, _second, third] = hosts.three_nodes();
+    third.stop();
+    hosts.type_in(2, "mkdir ../old; cp -a *.packmaster ../old");
+    let third = hosts.start(2, "packmaster join --peer 0.0.0.0:5000");
+    hosts.wait_until(0, "the move", |status| status.nodes[2].addresses.peer.ends_with(":5000"));
+    hosts.wait_healthy(0, 3);
+    third.stop();
+    hosts.type_in(2, "rm -r *.packmaster; cp -a ../old/* .");
+    let _third = hosts.start(2, "packmaster join");
+
+    let advice = hosts.advice(0, "member set n3 --peer");
+    let shown = hosts.type_in(0, "packmaster status");
+    assert!(!shown.contains("duplicate_node"), "{shown}");
+    hosts.type_in(0, &advice);
+    hosts.wait_healthy(0, 3);
+}
+
+#[test]
 fn a_host_that_cannot_be_reached_is_not_admitted_until_it_corrects_its_address() {
     let Some(mut hosts) = Hosts::new() else { return };
     let _first = hosts.serve();

@@ -74,7 +74,11 @@ impl Advice {
             }
             SetAddress { at, peer } => ctl(
                 format!("member set {} --peer {}", quoted(&at.name), quoted(peer)),
-                format!("{} does not answer at {}, and reports from {peer} that it has moved there", at.name, at.peer),
+                format!(
+                    "{} does not answer at {}, and calls from {peer}. Run this if it has moved there. If that is a \
+                     copy from before a move, stop the copy instead",
+                    at.name, at.peer
+                ),
             ),
             AddMember { name, peer } => {
                 let why = "asks to join under this name; without --role, it gets the role in its configuration, or \

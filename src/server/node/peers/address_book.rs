@@ -5,7 +5,7 @@
 //! addresses. Once a member has moved, its address in the replicated state is used, and the configured address is tried
 //! only if the member does not answer at the new one (`links::elsewhere`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use packmaster_core::control::Role;
 use packmaster_core::types::NodeId;
@@ -21,6 +21,7 @@ pub struct AddressBook(watch::Sender<PeerAddresses>);
 #[derive(Default)]
 struct PeerAddresses {
     members: Vec<Member>,
+    moved: BTreeSet<NodeId>,
     /// For members that have moved: the address in the configuration, if it differs from the new address.
     configured_addresses: BTreeMap<NodeId, String>,
     /// Addresses that members have announced while no majority could agree on them.
@@ -58,6 +59,9 @@ impl AddressBook {
                 member.name = agreed_name;
                 others.reported_names.insert(member.id, reported);
             }
+            if moved {
+                others.moved.insert(member.id);
+            }
             if !member.peer.is_empty() {
                 others.members.push(member);
             }
@@ -78,6 +82,11 @@ impl AddressBook {
         let reported = self.borrow_addresses().reported_names.get(&id).cloned();
         let reported = reported.filter(|name| name == name_in_certificate);
         reported.or_else(|| Some(self.find(id)?.name)).unwrap_or_default()
+    }
+
+    /// Whether the cluster has agreed on a new address of this member, so that all nodes use the same one.
+    pub(super) fn has_moved(&self, id: NodeId) -> bool {
+        self.borrow_addresses().moved.contains(&id)
     }
 
     /// For a member that has moved: its address in this node's configuration, if that differs from the new address.

@@ -7,7 +7,7 @@ use std::time::Instant;
 use packmaster_core::admin::render::shell::quoted;
 use packmaster_core::node::io::Input;
 use packmaster_core::types::NodeId;
-use packmaster_proto::control::{Hello, OddityKind};
+use packmaster_proto::control::{Hello, Lane, OddityKind};
 use slog::info;
 
 use super::PeerPortContext;
@@ -88,9 +88,15 @@ pub(super) fn reason_to_reject_member(
     let member = port.book.find(node)?;
     let name = &member.name;
     let address = &member.peer;
+    // A directory from before a move does not know that the cluster expects it elsewhere.
+    let has_missed_move = |peer: &String| port.book.has_moved(node) && peer != address;
     let moved = hello.member.as_ref().filter(|claimed| {
-        hello.moved && claimed.id == node.0 && host_and_port(&claimed.peer).is_some()
+        (hello.moved || has_missed_move(&claimed.peer))
+            && claimed.id == node.0
+            && host_and_port(&claimed.peer).is_some()
     });
+    // Only the hello of the control lane has the caller's address.
+    let is_identified = !hello.moved && hello.lane() == Lane::Control;
     if check.is_impostor
         && let Some(claimed) = moved
     {
@@ -98,9 +104,10 @@ pub(super) fn reason_to_reject_member(
         // stops.
         let is_copy =
             port.gateway.enrolment().is_some_and(|own| own.is_copy(node.0, &claimed.peer));
-        let certified = certified && !is_copy;
+        let certified = certified && hello.moved && !is_copy;
         port.to_core.put(Input::Moved { node, disk, peer: claimed.peer.clone(), certified });
-    } else if check.is_impostor && !hello.moved && !port.me.tokens.may_be_stale_dns(node, address) {
+    } else if check.is_impostor && is_identified && !port.me.tokens.may_be_stale_dns(node, address)
+    {
         let what = format!(
             "from {}, which does not answer at {name}'s address {address}: it may be a copy of the node's directory, a \
              node of another cluster, a node with a wrong address, or the member itself on a slow or blocked link",
