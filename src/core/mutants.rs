@@ -543,6 +543,7 @@ mutants! {
     WholeHistoryRepeated: "a disk that is not admitted is told only the newest history", "packmaster 0.8.0";
     GoneMasterStillAsked: "a master that has long been silent gets no requests", "packmaster 0.8.0";
     StopOutlivesDisk: "a member that runs on another disk is not shown as stopped", "packmaster 0.8.0";
+    LaterMemberUnnamed: "a node that takes no part refers to a later member that has called it", "packmaster 0.9.0";
     // Packs that meet restarts and slow nodes.
     FinishedBaseBuiltAgain: "a restarted node uses the base that it has finished", "packmaster 0.8.0";
     UnownedFileStays: "a file of an unfinished generation stays only for its owner", "packmaster 0.8.0";

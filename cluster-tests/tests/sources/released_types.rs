@@ -105,7 +105,7 @@ structs! {
     admin::top::TopObject { oid, class, counts },
     admin::view::ClusterView {
         cluster, own, durability, state, heard, refused, accepting, other_disks, believe_to_be_alone,
-        members_with_other_ca, certs_before_restart, own_disk_is_strange, newcomers, moved, duplicate_addresses,
+        members_with_other_ca, certs_before_restart, own_disk_is_strange, newcomers, later_members, moved, duplicate_addresses,
         raft_leader, silence_ms, beat_ms, now_wall_us
     },
     admin::view::LastBeat { beat, age_ms },

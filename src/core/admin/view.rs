@@ -48,6 +48,8 @@ pub struct ClusterView {
     pub own_disk_is_strange: bool,
     /// Nodes that ask to join, as they describe themselves.
     pub newcomers: Vec<Member>,
+    /// Members that have called the answering node, and that its outdated state does not have.
+    pub later_members: Vec<Member>,
     /// Members that report that they have moved, with their new addresses. They wait for an administrator.
     pub moved: BTreeMap<NodeId, String>,
     /// For members of which a second process has run beside the first: the peer address of that process.

@@ -106,6 +106,7 @@ pub fn story_for(mutant: Mutant) -> Option<Story> {
         M::PiecesProveDisk => lagging::a_fast_link_does_not_hide_a_slow_disk,
         M::SmallGapNeedsNoTime => lagging::a_promote_waits_for_a_small_gap_on_a_slow_link,
         M::StopOutlivesDisk => new_disks::a_new_disk_in_place_of_a_full_one_is_admitted,
+        M::LaterMemberUnnamed => new_disks::a_new_disk_refers_to_a_member_that_it_does_not_know,
         M::DamagedBaseRelisted | M::RepairedBaseUnlisted => {
             rot::a_damaged_base_is_listed_again_only_after_its_repair
         }

@@ -45,3 +45,35 @@ scenario!(
         cluster.follow_advice_of(master);
     }
 );
+
+scenario!(
+    /// Its configuration lists only the founders. One of them is gone, and the other one dies.
+    #[seeds(4, may_miss = 0)]
+    fn a_new_disk_refers_to_a_member_that_it_does_not_know(setup: &mut Setup) {
+        let cluster = setup.changing_members().start_voters(3);
+        cluster.commit(3);
+        let [master, wiped, removed] = cluster.master_and_slaves();
+        let later = cluster.add_learner();
+        cluster.make_voter(later, master);
+        cluster.pass(seconds(3));
+        cluster.force_removal(removed, master);
+        cluster.wait_for_exit(removed);
+        cluster.pass(seconds(3));
+        cluster.lose_disk(wiped, millis(200));
+        cluster.pass(millis(300));
+        cluster.wait_until("the new disk is seen", |cluster| {
+            cluster.advised_command(master, "member replace").is_some()
+        });
+        cluster.kill(master);
+        cluster.pass(seconds(4));
+        let summary = cluster.status_json(wiped)["summary"].to_string();
+        cluster.require(
+            summary.contains(&format!("ask n{}.", later + 1)),
+            &format!("violated AdviceHeals: the running member is not named: {summary}"),
+        );
+        let futile = cluster.advised_command(wiped, "ctl member");
+        cluster.require(futile.is_none(), &format!("violated AdviceHeals: {futile:?} cannot work"));
+        cluster.bring_back(master);
+        cluster.follow_advice_of(wiped);
+    }
+);

@@ -35,7 +35,7 @@ pub(super) fn most_urgent_node_advice(
         let why = "has a data directory from before the cluster grew. If a newer disk is not mounted, mount it. \
             Otherwise start the other nodes, and run `packmaster status` on one of their hosts";
         return view
-            .newcomers
+            .later_members
             .is_empty()
             .then(|| Advice::LookAtDirectory { at, why: why.to_owned() });
     }
@@ -97,7 +97,9 @@ pub(super) fn most_urgent_node_advice(
     if !beat.is_some_and(|beat| beat.rejoins) {
         return disk_or_certificate_advice(view, member, node, at);
     }
-    if (id == view.own && view.own_disk_is_strange) || is_replaced_by_rescue(view) {
+    // Only a running node that knows the cluster can admit a disk.
+    let may_be_admitted = view.own_disk_is_strange && exclusion::node_to_ask(view).is_some();
+    if (id == view.own && may_be_admitted) || is_replaced_by_rescue(view) {
         Some(Advice::ReplaceDisk { at })
     } else if is_first_cluster_start(view) {
         // The node has lost nothing, and only waits for the others.

@@ -76,8 +76,7 @@ pub(in crate::admin) fn node_to_ask(view: &ClusterView) -> Option<&Member> {
         informed.max_by_key(|(member, beat)| (beat.raft_leader == member.id, beat.raft_applied));
     let refusing =
         || view.state.members.iter().find(|member| refuses_answering_node(view, NodeId(member.id)));
-    let is_copy = view.beat(view.own).is_some_and(|own| own.report().sole_voter_copy.is_some());
-    let later_member = view.newcomers.first().filter(|_| is_copy);
+    let later_member = view.later_members.first().filter(|_| !mutant!(LaterMemberUnnamed));
     best.map(|(member, _)| member)
         .or_else(refusing)
         .or(later_member)

@@ -41,6 +41,8 @@ pub struct UnconfirmedMembership {
     duplicate_process_addresses: BTreeMap<NodeId, String>,
     /// Nodes that may be members which this node does not know yet. It connects to them.
     hints: BTreeMap<NodeId, MemberMessage>,
+    /// Those of these nodes that have called, and are members by their own state.
+    calling_members: BTreeSet<NodeId>,
     /// The last heartbeats of those nodes, while this node takes no part (`voter::electorate`).
     hinted_heartbeats: BTreeMap<NodeId, (Beat, Now)>,
     /// The last caller of this cluster that knew a greater member id than this node, with that id and the time.
@@ -75,6 +77,11 @@ impl UnconfirmedMembership {
     getters!(ref hints: BTreeMap<NodeId, MemberMessage>);
     getters!(ref duplicate_process_addresses: BTreeMap<NodeId, String>);
     getters!(ref hinted_heartbeats: BTreeMap<NodeId, (Beat, Now)>);
+
+    /// Members that were added after this node's state, and have called it.
+    pub fn later_members(&self) -> impl Iterator<Item = &MemberMessage> {
+        self.calling_members.iter().filter_map(|id| self.hints.get(id))
+    }
 
     pub fn record_hinted_heartbeat(&mut self, from: NodeId, beat: Beat, now: Now) {
         self.hinted_heartbeats.insert(from, (beat, now));
@@ -171,6 +178,7 @@ pub fn on_members_changed(cx: &mut Context) {
 /// may be the Raft leader.
 fn connect_to_members(cx: &mut Context) {
     cx.members.hints.retain(|id, _| cx.control.may_be_newer(*id));
+    cx.members.calling_members.retain(|id| cx.members.hints.contains_key(id));
     cx.members.hinted_heartbeats.retain(|id, _| cx.members.hints.contains_key(id));
     let origin = cx.control.origin().map_or_default(|id| id.to_vec().into());
     let hinted = cx.members.hints.values().cloned();
@@ -324,6 +332,9 @@ pub fn on_newcomer(member: MemberMessage, last_node: u64, cx: &mut Context) {
     }
     if live_raft_leader(cx).is_none() && !is_provisional {
         connect_to_newer_members(vec![member.clone()], cx);
+    }
+    if member.id <= last_node && cx.members.hints.contains_key(&NodeId(member.id)) {
+        cx.members.calling_members.insert(NodeId(member.id));
     }
     cx.members.remember_join_candidate(member, cx.now);
 }

@@ -105,11 +105,9 @@ pub fn cluster_view(own: &Beat, cx: &Context) -> ClusterView {
     view.own_disk_is_strange = led.any(|last| last.beat.views.iter().any(is_strange));
     let newcomers = cx.members.join_candidates().values();
     let asking = newcomers.filter(|(_, heard)| cx.now.since_ms(*heard) < NEWCOMER_MS);
+    view.later_members = cx.members.later_members().cloned().collect();
     view.newcomers = asking.map(|(member, _)| member.clone()).collect();
-    if own.report().sole_voter_copy.is_some() {
-        // The later members ask only until this node has connected to them.
-        view.newcomers = cx.members.hints().values().cloned().collect();
-    }
+    view.newcomers.retain(|member| view.later_members.iter().all(|later| later.id != member.id));
     let moved = members_at_new_addresses(cx).filter(|(_, moved)| !moved.is_proved_by_certificate);
     view.moved = moved.map(|(member, moved)| (member.id, moved.peer.clone())).collect();
     view.duplicate_addresses.clone_from(cx.members.duplicate_process_addresses());
