@@ -149,13 +149,11 @@ fn build(workspace: &Path, adjust: impl FnOnce(&mut Command) -> &mut Command) ->
         .context("cargo succeeded but named no executable")
 }
 
-/// The name of the directory below `target` that has this test: .../target/PROFILE/deps/test.
+/// The name of the directory below `target` that has this test: .../target/PROFILE/build/PACKAGE/HASH/out/test.
 fn profile() -> Result<String> {
     let me = env::current_exe().context("find the path of this test")?;
-    let dir = me
-        .ancestors()
-        .nth(2)
-        .and_then(|dir| dir.file_name())
-        .context("the path of this test is too short")?;
+    let build = me.ancestors().find(|dir| dir.ends_with("build"));
+    let dir = build.and_then(|build| build.parent()?.file_name());
+    let dir = dir.with_context(|| format!("{me:?} is not in a build directory of Cargo"))?;
     Ok(dir.to_string_lossy().into_owned())
 }

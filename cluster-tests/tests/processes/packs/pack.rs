@@ -86,10 +86,10 @@ fn a_pack_writes_the_same_base_as_stock_durus() {
     assert_eq!(new.seal().start, stock.len(), "length of the base and of stock Durus's file");
     assert!(packed.starts_with(&stock), "the base differs from stock Durus's file");
 
-    for i in 0..3 {
+    for (i, node) in status.nodes.iter().enumerate() {
         assert_eq!(garbage(&cluster, i, &["--check"]), made, "objects through n{}", i + 1);
         assert_eq!(dump(&cluster, i), before, "records through n{}", i + 1);
-        assert_eq!(status.nodes[i].fetched_bytes, 0, "n{} has fetched data", i + 1);
+        assert_eq!(node.fetched_bytes, 0, "n{} has fetched data", i + 1);
     }
     // Commits continue in the new generation, and stock Durus reads the file.
     garbage(&cluster, 2, &["--rounds", "1", "--objects", "50", "--size", "100"]);
