@@ -13,12 +13,14 @@ use crate::child::Limited;
 use crate::{permit, stock};
 
 /// The version and the commit of the last release before this one. To be changed after each release.
-pub const PREVIOUS: (&str, &str) = ("0.8.0", "5c4a6de31ee2cd9c1e97dc1988ca4d0d3dc198b5");
+pub const PREVIOUS: (&str, &str) = ("0.9.0", "fc03994313ea6626f6ee7cc91ce38f49f82ffb1f");
+/// The release that wrote the first `stand-in.json`, and the newest one that this version refuses to talk to.
+pub const RELEASE_0_8: (&str, &str) = ("0.8.0", "5c4a6de31ee2cd9c1e97dc1988ca4d0d3dc198b5");
 /// The release that wrote the first records of copies, known voters of proxies, and writers of archives.
 pub const RELEASE_0_7: (&str, &str) = ("0.7.0", "cbf38572e6ffc2500239361549a8c69f161c4d78");
-/// The last release whose proxies send large commits without announcing them.
+/// The release that wrote the first files `spare` and `lost-end`.
 pub const RELEASE_0_6: (&str, &str) = ("0.6.0", "3382f416d422e7658eec35f516b5d8e11d288c36");
-/// The last release whose nodes do not know that a backup can be refused for lack of space.
+/// The release that wrote the first commands of level 3, reserves, and markers of a creation.
 pub const RELEASE_0_5: (&str, &str) = ("0.5.0", "1b9ad1e9543ecbe449fcc242efe11e41c43dd611");
 /// The release that wrote the first ledgers of invitations. Its clusters do not pack when disk space is low.
 pub const RELEASE_0_4: (&str, &str) = ("0.4.0", "b4d0971268f2c5367988820b622cfdcd455cd1b0");
@@ -26,6 +28,8 @@ pub const RELEASE_0_4: (&str, &str) = ("0.4.0", "b4d0971268f2c5367988820b622cfdc
 pub const RELEASE_0_3: (&str, &str) = ("0.3.0", "7ee180ee9cdcc7fac3265f7993b6dabb1ee660f1");
 /// The release that wrote archives of format 1 and the first notes of replicas.
 pub const RELEASE_0_2: (&str, &str) = ("0.2.0", "eb7b4ef0cc3b2af6c7a22448081ea2ee4034f270");
+/// The first release.
+pub const RELEASE_0_1: (&str, &str) = ("0.1.0", "173c474952f1734b79d8b028e430109d8d328959");
 
 /// A limit against hangs for a build, which may include all libraries.
 const BUILD_LIMIT: Duration = Duration::from_secs(2 * 3600);
@@ -99,6 +103,7 @@ fn share_libraries(source: &Path) -> Result<()> {
     let tables = Vec::from_iter(tables.chain(ours.split("\n[").filter(is_profile)));
     // Its tests would bring libraries and features of their own.
     let mut manifest = tables.join("\n[").replacen("\"cluster-tests\", ", "", 1);
+    manifest = manifest.replacen("members = [\"cluster-tests\"]", "members = []", 1);
     if !source.join("src/features").exists() {
         let features = workspace.join("src/features");
         manifest += &format!("\n[dependencies.packmaster-features]\npath = {features:?}\n");

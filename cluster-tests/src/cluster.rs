@@ -141,6 +141,8 @@ pub struct Cluster {
     settings: Vec<String>,
     /// The program of the nodes, if it is not the one under test.
     binary: Option<PathBuf>,
+    /// The program that asks the nodes, while they run a release to which this version does not talk.
+    pub old_ctl: Option<PathBuf>,
     dir: Option<TempDir>,
     net: Option<Net>,
     lines: Option<Lines>,
@@ -375,6 +377,17 @@ impl Cluster {
         self.ctl_of(self.awake(), verb)
     }
 
+    /// Stops all nodes, and starts them with the program under test.
+    pub fn upgrade_all_at_once(&mut self) {
+        let running = self.running();
+        for &i in &running {
+            assert!(self.terminate(i).success());
+        }
+        (self.binary, self.old_ctl) = (None, None);
+        running.into_iter().for_each(|i| self.launch(i));
+        self.wait_healthy();
+    }
+
     fn awake(&self) -> impl Iterator<Item = &Node> {
         self.nodes.iter().filter(|node| node.child.is_some() && !node.frozen)
     }
@@ -429,7 +442,7 @@ impl Cluster {
         let peers: Vec<String> = nodes.map(|node| node.peer.to_string()).collect();
         let outside = self.net.as_ref().map_or_default(|net| net.command(net.outside()));
         let certificate = self.certificate.as_deref().unwrap_or(Path::new(""));
-        let output = command_on(&outside, &packmaster())
+        let output = command_on(&outside, &self.old_ctl.clone().unwrap_or_else(packmaster))
             .env("PACKMASTER_TLS", certificate)
             .arg("ctl")
             .args(verb)
@@ -467,13 +480,13 @@ impl Cluster {
     }
 
     /// Tests poll the status, and a process for each look would cost more than the cluster. So this uses the client of
-    /// `ctl` directly, unless the nodes are in a network of their own.
+    /// `ctl` directly, unless the nodes are in a network of their own, or too old for it.
     fn status_from<'a>(
         &self,
         nodes: impl Iterator<Item = &'a Node>,
         within: Duration,
     ) -> Result<Status, String> {
-        let json = if self.net.is_some() {
+        let json = if self.net.is_some() || self.old_ctl.is_some() {
             let timeout = format!("{}s", within.as_secs());
             let answer = self.ctl_of(nodes, &["status", "--timeout", &timeout]);
             if answer.code != Some(0) {

@@ -23,7 +23,7 @@ spec:
           image: registry.example.com/shop:1.0
       initContainers:
         - name: proxy
-          image: registry.example.com/packmaster:0.9.0
+          image: registry.example.com/packmaster:0.10.0
           # A sidecar: it starts before the application, and stops after it. This needs Kubernetes 1.29 or later.
           restartPolicy: Always
           args:

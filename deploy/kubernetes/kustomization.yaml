@@ -4,7 +4,7 @@ resources: [packmaster.yaml]
 images:
   - name: packmaster
     newName: registry.example.com/packmaster
-    newTag: 0.9.0
+    newTag: 0.10.0
 
 # The files that `packmaster cert` makes in this directory. certs/crl.pem need not exist, so it has a secret of its own,
 # packmaster-crl; see guides/kubernetes.md.

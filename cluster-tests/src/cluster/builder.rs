@@ -13,6 +13,7 @@ pub struct Builder {
     preferred: Option<usize>,
     import: Option<PathBuf>,
     binary: Option<PathBuf>,
+    old_ctl: Option<PathBuf>,
     net: Option<Net>,
     /// The size of each node's disk; the last one also counts for further nodes. Empty: no disks of their own.
     disks_mib: Vec<u32>,
@@ -37,6 +38,7 @@ impl Default for Builder {
             preferred: None,
             import: None,
             binary: None,
+            old_ctl: None,
             net: None,
             disks_mib: Vec::new(),
             file_system: FileSystem::Tmpfs,
@@ -99,6 +101,12 @@ impl Builder {
     pub fn binary(mut self, path: &Path) -> Self {
         self.binary = Some(path.to_path_buf());
         self
+    }
+
+    /// Like `binary`, and that program also asks the nodes, until the test clears `Cluster::old_ctl`.
+    pub fn old_release(mut self, path: &Path) -> Self {
+        self.old_ctl = Some(path.to_path_buf());
+        self.binary(path)
     }
 
     /// Runs every node on its own host of this network, in order. `ctl` runs on the last host.
@@ -257,9 +265,9 @@ impl Builder {
             // It comes first, so that a setting of the test overrides it.
             settings.insert(0, format!("timing.silence_ms={}", STEADY_SILENCE.as_millis()));
         }
-        let binary = self.binary;
+        let (binary, old_ctl) = (self.binary, self.old_ctl);
         let mut cluster =
-            Cluster { nodes, settings, binary, dir, net, lines, certificate: None, ports };
+            Cluster { nodes, settings, binary, old_ctl, dir, net, lines, certificate: None, ports };
         if self.tls {
             let certs = Certificates::make(&cluster.dir().join("certs"));
             (0..count).for_each(|i| cluster.protect(i, &certs, "tls"));

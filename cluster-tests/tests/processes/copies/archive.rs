@@ -379,10 +379,14 @@ fn long_run_replica_and_archive_of_release_0_2_are_continued() {
     let Some(old) = release(RELEASE_0_2) else {
         return print("SKIPPED: upgrade: this checkout lacks the commit of the previous release");
     };
-    let (cluster, standby) = (Builder::default().nodes(1).start(), Standby::new(None));
+    let mut cluster = Builder::default().nodes(1).old_release(&old).start();
+    let standby = Standby::new(None);
     let line = archive_line(&cluster, "archive");
     let mut seqs = Vec::new();
     for n in 0..5 {
+        if n == 3 {
+            cluster.upgrade_all_at_once();
+        }
         put(cluster.nodes[0].durus, n);
         seqs.push(seq(&cluster));
         if n % 2 == 1 {

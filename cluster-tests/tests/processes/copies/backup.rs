@@ -7,11 +7,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use cluster_tests::binary::{RELEASE_0_2, packmaster, release};
+use cluster_tests::binary::packmaster;
 use cluster_tests::child::{Limited, Pipe, Running};
 use cluster_tests::client::{Client, Loaded, record};
 use cluster_tests::cluster::{Builder, Cluster, Ctl};
-use cluster_tests::fixture::print;
 use cluster_tests::ports::Ports;
 use cluster_tests::{damage, stock};
 use packmaster_sim::chaincheck;
@@ -114,34 +113,6 @@ fn a_witness_and_a_frozen_node_are_passed_over() {
     type_in(&cluster, &dir, &format!("packmaster ctl --node {nodes} backup second")).done();
     assert_eq!(commits(&dir.join("second")), 5);
     cluster.cont(slave);
-    cluster.finish();
-}
-
-#[test]
-#[ignore = "the long run"]
-fn long_run_nodes_of_release_0_2_give_a_backup_only_with_a_majority() {
-    let Some(previous) = release(RELEASE_0_2) else {
-        return print("SKIPPED: upgrade: this checkout lacks the commit of the previous release");
-    };
-    let mut cluster = Builder::default().binary(&previous).start();
-    let dir = directory(&cluster, "out");
-    commit(&cluster, 5, 10);
-    let mut newest = String::new();
-    for i in 0..3 {
-        let line = format!("packmaster ctl --node {} backup . --keep 1", cluster.nodes[i].peer);
-        commit(&cluster, 1, 10);
-        type_in(&cluster, &dir, &line).done();
-        [newest] = names(&dir).try_into().unwrap();
-        assert_eq!(commits(&dir.join(&newest)), 6 + i);
-    }
-    restart_alone(&mut cluster);
-    assert_refused(&type_in(&cluster, &dir, "packmaster ctl backup . --keep 1"), 1, "no master");
-    let stale = type_in(&cluster, &dir, "packmaster ctl backup . --allow-stale");
-    assert_refused(&stale, 1, "offers only");
-    assert_eq!(names(&dir), [newest]);
-    let advice = stale.stderr.split('`').nth(1).unwrap();
-    type_in(&cluster, &dir, advice).done();
-    assert_eq!(commits(&dir.join("copy.durus")), 8);
     cluster.finish();
 }
 

@@ -189,15 +189,17 @@ fn long_run_a_replica_of_release_0_2_follows_only_its_own_cluster_through_missed
     let Some(old) = release(RELEASE_0_2) else {
         return print("SKIPPED: upgrade: this checkout lacks the commit of the previous release");
     };
-    let (cluster, standby) = (Builder::default().nodes(1).start(), Standby::new(None));
+    let mut cluster = Builder::default().nodes(1).old_release(&old).start();
+    let standby = Standby::new(None);
     let words = |cluster: &Cluster| {
         format!("replicate -s node:{} -d r --archive archive", cluster.nodes[0].peer)
     };
-    keep_no_older_files(&cluster);
     put(cluster.nodes[0].durus, 0);
     let mut command = Command::new(old);
     stock::run(command.args(words(&cluster).split(' ')).current_dir(standby.path("")))
         .expect("run 0.2.0");
+    cluster.upgrade_all_at_once();
+    keep_no_older_files(&cluster);
     (1..=3).for_each(|n| pack(&cluster, n));
     // Clusters that are formed within a second of each other look alike.
     std::thread::sleep(Duration::from_secs(1));

@@ -1,6 +1,5 @@
 //! Nodes and a proxy in cgroups with a memory limit. The kernel kills a process that exceeds it.
 
-use cluster_tests::binary::{RELEASE_0_6, release};
 use cluster_tests::cgroup::MemoryCgroup;
 use cluster_tests::fixture::print;
 use cluster_tests::stock_client::StockClient;
@@ -22,7 +21,7 @@ struct Site {
 }
 
 /// Three nodes and a proxy, with these limits.
-fn start(mib: [u64; 4], proxy_program: &str) -> Option<Site> {
+fn start(mib: [u64; 4]) -> Option<Site> {
     let groups: Result<Vec<_>, _> = mib.into_iter().map(MemoryCgroup::new).collect();
     let groups =
         groups.map_err(|why| print(&format!("SKIPPED: memory limits: no cgroup: {why:#}"))).ok()?;
@@ -34,8 +33,7 @@ fn start(mib: [u64; 4], proxy_program: &str) -> Option<Site> {
         processes.push(hosts.start(host, &groups[host].line_for(command)));
     }
     hosts.wait_healthy(0, 3);
-    let join =
-        hosts.type_in(0, "packmaster invite --proxy").replacen("packmaster", proxy_program, 1);
+    let join = hosts.type_in(0, "packmaster invite --proxy");
     processes.push(hosts.start(APP, &groups[APP].line_for(&join)));
     processes[APP].wait_for_text("Ready: ");
     hosts.type_in(APP, &set("2972", "[type(c.root)() for _ in range(32)]"));
@@ -86,7 +84,7 @@ impl Site {
 
 #[test]
 fn a_commit_must_fit_the_smallest_voter() {
-    let Some(mut site) = start([AMPLE_MIB, AMPLE_MIB, SMALL_MIB, AMPLE_MIB], "packmaster") else {
+    let Some(mut site) = start([AMPLE_MIB, AMPLE_MIB, SMALL_MIB, AMPLE_MIB]) else {
         return;
     };
     site.check_is_refused(0, 9, "n3");
@@ -97,7 +95,7 @@ fn a_commit_must_fit_the_smallest_voter() {
 
 #[test]
 fn large_commits_at_all_nodes_and_the_proxy_take_turns() {
-    let Some(mut site) = start([SMALL_MIB; 4], "packmaster") else { return };
+    let Some(mut site) = start([SMALL_MIB; 4]) else { return };
     let hosts = &site.hosts;
     std::thread::scope(|scope| {
         for (host, objects) in
@@ -112,7 +110,7 @@ fn large_commits_at_all_nodes_and_the_proxy_take_turns() {
 /// The rival's commit has the only room: at the proxy of both, at the node of both, or at the master alone.
 #[test]
 fn a_commit_that_a_turn_delays_gives_up_its_memory_to_the_client_of_that_turn() {
-    let Some(site) = start([SMALL_MIB; 4], "packmaster") else { return };
+    let Some(site) = start([SMALL_MIB; 4]) else { return };
     let connect = |host| {
         let mut client =
             StockClient::connect_on(&site.hosts.net.command(host), ([127, 0, 0, 1], 2972).into());
@@ -142,7 +140,7 @@ fn a_commit_that_a_turn_delays_gives_up_its_memory_to_the_client_of_that_turn() 
 
 #[test]
 fn the_memory_of_large_objects_is_free_again_for_a_pack() {
-    let Some(mut site) = start([SMALL_MIB; 4], "packmaster") else { return };
+    let Some(mut site) = start([SMALL_MIB; 4]) else { return };
     // From the second time on, the clients load large objects too.
     for (host, objects) in
         [(APP, "range(4)"), (0, "[0]"), (1, "[1]"), (2, "[2]"), (APP, "range(4)")]
@@ -151,20 +149,5 @@ fn the_memory_of_large_objects_is_free_again_for_a_pack() {
     }
     site.hosts.type_in(0, "packmaster ctl pack --wait");
     site.hosts.type_in(APP, &commit_together("range(2)", 7));
-    site.check_still_serves();
-}
-
-#[test]
-#[ignore = "the long run"]
-fn long_run_a_proxy_of_release_0_6_kills_no_node() {
-    let Some(old) = release(RELEASE_0_6) else { return };
-    let Some(mut site) =
-        start([SMALL_MIB, SMALL_MIB, SMALL_MIB, AMPLE_MIB], &format!("'{}'", old.display()))
-    else {
-        return;
-    };
-    site.check_loses_connection(APP, 80);
-    site.processes[APP].wait_for_text("has a memory limit of 64.0 MiB");
-    site.hosts.type_in(APP, &commit_together("[0]", 7));
     site.check_still_serves();
 }

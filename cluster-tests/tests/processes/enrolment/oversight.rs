@@ -2,8 +2,6 @@
 
 use std::assert_matches;
 
-use cluster_tests::binary::{RELEASE_0_4, release};
-use cluster_tests::fixture::print;
 use cluster_tests::wait;
 
 use super::hosts::{APP, Hosts};
@@ -50,20 +48,4 @@ fn a_proxy_shows_its_version_and_is_listed_until_it_is_revoked() {
     assert!(listed.ends_with("revoke them: proxy1"), "{listed}");
     hosts.type_in(1, "packmaster ctl authority --revoke proxy1");
     assert!(!hosts.type_in(1, "packmaster ctl authority").contains("proxy1"));
-}
-
-#[test]
-#[ignore = "the long run"]
-fn long_run_a_host_with_too_old_a_release_is_not_admitted() {
-    let Some(old) = release(RELEASE_0_4) else {
-        return print("SKIPPED: upgrade: this checkout lacks the commit of the previous release");
-    };
-    let Some(mut hosts) = Hosts::new() else { return };
-    let _first = hosts.serve();
-    let join = hosts.type_in(0, "packmaster invite");
-    let new = std::mem::replace(&mut hosts.bin, old.parent().unwrap().to_owned());
-    hosts.start(1, &join).wait_for_text("n2 runs packmaster 0.4.0");
-    hosts.bin = new;
-    hosts.wait_healthy(0, 1);
-    hosts.start(1, &join).wait_for_text("as a voter, and is in sync");
 }

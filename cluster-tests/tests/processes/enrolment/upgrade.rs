@@ -1,71 +1,138 @@
 //! A cluster that `serve` and `join` of an earlier release have made.
 
-use cluster_tests::binary::{PREVIOUS, RELEASE_0_3, release};
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::Path;
+
+use cluster_tests::binary::{PREVIOUS, RELEASE_0_3, packmaster, release};
 use cluster_tests::fixture::print;
 use cluster_tests::wait;
 
-use super::hosts::{APP, Hosts, SERVE, advises_nothing};
+use super::hosts::{APP, Hosts, SERVE, Terminal, advises_nothing};
 
+const PRESENT: &str = env!("CARGO_PKG_VERSION");
+const JOIN: &str = "packmaster join";
+
+/// Hosts on which this release is installed.
+fn hosts_with(version: (&str, &str)) -> Option<Hosts> {
+    let Some(old) = release(version) else {
+        print("SKIPPED: upgrade: this checkout lacks the commit of the previous release");
+        return None;
+    };
+    let mut hosts = Hosts::new()?;
+    hosts.bin = hosts.path(APP, "../installed");
+    fs::create_dir(&hosts.bin).unwrap();
+    install(&hosts, &old);
+    Some(hosts)
+}
+
+/// Replaces the program on all hosts. Running processes keep theirs.
+fn install(hosts: &Hosts, program: &Path) {
+    symlink(program, hosts.bin.join("new")).unwrap();
+    fs::rename(hosts.bin.join("new"), hosts.bin.join("packmaster")).unwrap();
+}
+
+fn start_node(hosts: &mut Hosts, host: usize) -> Terminal {
+    hosts.start(host, if host == 0 { SERVE } else { JOIN })
+}
+
+fn restart_node(hosts: &mut Hosts, host: usize, node: Terminal, version: &str) -> Terminal {
+    node.stop();
+    let node = start_node(hosts, host);
+    hosts.wait_until(0, "the other version", |status| status.nodes[host].version == version);
+    hosts.wait_healthy(host, 3);
+    node
+}
+
+/// What the old release has given out.
+struct Invitations {
+    /// The line that selects the certificate of the administrator ann.
+    ann: String,
+    /// A `join` that nobody has run.
+    open: String,
+}
+
+impl Invitations {
+    fn issue(hosts: &Hosts) -> Invitations {
+        hosts.wait_until(0, "the copy of the CA key", advises_nothing);
+        let ann =
+            hosts.type_in(APP, &hosts.type_in(0, "packmaster invite --role admin --name ann"));
+        let open = hosts.type_in(0, "packmaster invite --operator --name bob");
+        hosts.type_in(1, "packmaster invite --learner");
+        Invitations { ann, open }
+    }
+
+    fn check_still_known(&self, hosts: &Hosts) {
+        hosts.type_in(APP, &self.open);
+        let invited = hosts.type_in(0, "packmaster invite --json");
+        assert!(invited.contains("\"n5\""), "n2 has invited n4: {invited}");
+        let listed = hosts.type_in(0, "packmaster invite --list");
+        let is_listed = |name: &&str| listed.matches(name).count() == 1;
+        assert!(["ann", "n4", "n5"].iter().all(is_listed), "{listed}");
+        hosts.type_in(0, "packmaster invite --withdraw n4");
+    }
+
+    fn check_revocation(&self, hosts: &Hosts) {
+        hosts.type_in(2, "packmaster ctl authority --revoke ann");
+        wait::until_ok("the revocation", || {
+            match hosts.attempt(APP, &format!("{}; packmaster status", self.ann)) {
+                Err(refusal) if refusal.contains("was revoked") => Ok(()),
+                Ok(printed) | Err(printed) => Err(printed),
+            }
+        });
+    }
+}
+
+/// One node goes back on the way, and the proxy hands its clients to the new program.
 #[test]
 #[ignore = "the long run"]
 fn long_run_a_cluster_of_serve_and_join_is_upgraded_in_place() {
-    upgrade_in_place(PREVIOUS);
+    let Some(mut hosts) = hosts_with(PREVIOUS) else { return };
+    let ([first, second, third], _proxy) =
+        (hosts.three_nodes_with_shipped_timing(), hosts.proxy(0));
+    let writers = hosts.writers(APP, "w");
+    hosts.type_in(0, "packmaster ctl authority --copy-to n2");
+    let invitations = Invitations::issue(&hosts);
+
+    install(&hosts, &packmaster());
+    let _first = restart_node(&mut hosts, 0, first, PRESENT);
+    invitations.check_still_known(&hosts);
+    let second = restart_node(&mut hosts, 1, second, PRESENT);
+    hosts.type_in(0, "packmaster ctl pack --wait");
+    install(&hosts, &release(PREVIOUS).unwrap());
+    let second = restart_node(&mut hosts, 1, second, PREVIOUS.0);
+    writers.wait_for_commits();
+    install(&hosts, &packmaster());
+    let _second = restart_node(&mut hosts, 1, second, PRESENT);
+    let _third = restart_node(&mut hosts, 2, third, PRESENT);
+    hosts.type_in(APP, "packmaster proxy reload");
+    let shown = hosts.type_in(APP, "packmaster proxy status");
+    assert!(shown.contains(&format!("version {PRESENT}")), "{shown}");
+
+    invitations.check_revocation(&hosts);
+    writers.wait_for_commits();
+    hosts.check_undisturbed(writers, 0);
 }
 
 #[test]
 #[ignore = "the long run"]
 fn long_run_the_directories_and_tokens_of_release_0_3_keep_working() {
-    upgrade_in_place(RELEASE_0_3);
-}
-
-fn upgrade_in_place(created_by: (&str, &str)) {
-    let Some(old) = release(created_by) else {
-        return print("SKIPPED: upgrade: this checkout lacks the commit of the previous release");
-    };
-    let Some(mut hosts) = Hosts::new() else { return };
-    let new = std::mem::replace(&mut hosts.bin, old.parent().unwrap().to_owned());
-    let ([first, second, third], _proxy) =
-        (hosts.three_nodes_with_shipped_timing(), hosts.proxy(0));
+    let Some(mut hosts) = hosts_with(RELEASE_0_3) else { return };
+    let (nodes, proxy) = (hosts.three_nodes_with_shipped_timing(), hosts.proxy(0));
     let writers = hosts.writers(APP, "w");
-    if created_by == RELEASE_0_3 {
-        copy_the_authority_by_hand(&hosts);
-    } else {
-        hosts.type_in(0, "packmaster ctl authority --copy-to n2");
-    }
-    hosts.wait_until(0, "the copy", advises_nothing);
-    let ann = hosts.type_in(APP, &hosts.type_in(0, "packmaster invite --role admin --name ann"));
-    let open = hosts.type_in(0, "packmaster invite --operator --name bob");
-    hosts.type_in(1, "packmaster invite --learner");
+    copy_the_authority_by_hand(&hosts);
+    let invitations = Invitations::issue(&hosts);
 
-    hosts.bin = new;
-    first.stop();
-    let _first = hosts.start(0, SERVE);
+    proxy.stop();
+    nodes.into_iter().for_each(Terminal::stop);
+    install(&hosts, &packmaster());
+    let _nodes = [0, 1, 2].map(|host| start_node(&mut hosts, host));
+    let _proxy = hosts.start(APP, JOIN);
     hosts.wait_healthy(0, 3);
-    hosts.type_in(APP, &open);
-    assert!(hosts.type_in(0, "packmaster invite --json").contains("\"n5\""), "n2 has invited n4");
-    let listed = hosts.type_in(0, "packmaster invite --list");
-    assert!(["ann", "n4", "n5"].iter().all(|name| listed.matches(name).count() == 1), "{listed}");
-    hosts.type_in(0, "packmaster invite --withdraw n4");
-    if created_by == RELEASE_0_3 {
-        hosts.refuses(0, "packmaster ctl authority --copy-to n3", "upgrade it first");
-    }
-
-    let mut upgraded = Vec::new();
-    for (host, node) in [(1, second), (2, third)] {
-        node.stop();
-        upgraded.push(hosts.start(host, "packmaster join"));
-        hosts.wait_until(0, "the new version", |status| status.nodes[host].version != created_by.0);
-        hosts.wait_healthy(0, 3);
-    }
-    hosts.type_in(2, "packmaster ctl authority --revoke ann");
-    wait::until_ok("the revocation", || {
-        match hosts.attempt(APP, &format!("{ann}; packmaster status")) {
-            Err(refusal) if refusal.contains("was revoked") => Ok(()),
-            Ok(printed) | Err(printed) => Err(printed),
-        }
-    });
+    invitations.check_still_known(&hosts);
+    invitations.check_revocation(&hosts);
     writers.wait_for_commits();
-    hosts.check_undisturbed(writers, 0);
+    hosts.check(writers, 0, "--port=2972");
 }
 
 /// From n1 to n2, as the guide of 0.3.0 says.

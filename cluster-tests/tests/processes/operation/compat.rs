@@ -5,11 +5,11 @@ use std::path::Path;
 use std::process::{Command, Output};
 
 use cluster_tests::binary::{
-    PREVIOUS, RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7,
-    packmaster, release,
+    PREVIOUS, RELEASE_0_1, RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6,
+    RELEASE_0_7, RELEASE_0_8, packmaster, release,
 };
 use cluster_tests::child::Limited;
-use cluster_tests::client::Client;
+use cluster_tests::client::{Client, Loaded};
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::fixture::print;
 use cluster_tests::stock;
@@ -188,6 +188,12 @@ fn long_run_what_the_previous_release_has_stored_opens_whole() {
 
 #[test]
 #[ignore = "the long run"]
+fn long_run_what_release_0_8_has_stored_opens_whole() {
+    opens_whole(RELEASE_0_8);
+}
+
+#[test]
+#[ignore = "the long run"]
 fn long_run_what_release_0_7_has_stored_opens_whole() {
     opens_whole(RELEASE_0_7);
 }
@@ -222,6 +228,43 @@ fn long_run_what_release_0_2_has_stored_opens_whole() {
     opens_whole(RELEASE_0_2);
 }
 
+/// That release has no replicas, archives or certificates. One node stops cleanly, and two are killed.
+#[test]
+#[ignore = "the long run"]
+fn long_run_what_release_0_1_has_stored_opens_whole() {
+    let Some(old) = release(RELEASE_0_1) else { return print(SKIPPED) };
+    let mut cluster = Builder::default().old_release(&old).prepare();
+    (0..3).for_each(|i| cluster.launch(i));
+    let wait_done = |cluster: &Cluster, line: &str| {
+        cluster.wait_for(line, |cluster| run(&old, cluster, line).status.success().then_some(()));
+    };
+    wait_done(&cluster, "ctl status --check");
+    has_commits(&cluster, 0, b"before the pack");
+    done(&old, &cluster, "ctl pack --wait");
+    wait_done(&cluster, "ctl status --check");
+    has_commits(&cluster, 0, b"after the pack");
+    let stored = root(&cluster, 0);
+    cluster.terminate(0);
+    cluster.kill(1);
+    cluster.kill(2);
+
+    cluster.old_ctl = None;
+    (0..3).for_each(|i| cluster.launch_by(i, Command::new(packmaster())));
+    assert_eq!(cluster.wait_healthy().generation.unwrap().number, 2);
+    (0..3).for_each(|i| assert_eq!(root(&cluster, i), stored));
+    let history = done(&packmaster(), &cluster, "ctl history");
+    assert!(history.contains("pack start"), "{history}");
+    has_commits(&cluster, 0, b"by this version");
+    done(&packmaster(), &cluster, "ctl pack --wait");
+    cluster.wait_level();
+    cluster.check_files();
+    cluster.finish();
+}
+
+fn root(cluster: &Cluster, i: usize) -> Loaded {
+    Client::connect(cluster.nodes[i].durus).unwrap().load(0).unwrap()
+}
+
 fn opens_whole(stored_by: (&str, &str)) {
     opens_whole_with(stored_by, &packmaster());
 }
@@ -229,7 +272,7 @@ fn opens_whole(stored_by: (&str, &str)) {
 /// `new` runs the commands and the first node. The other nodes run the program under test.
 pub fn opens_whole_with(stored_by: (&str, &str), new: &Path) {
     let Some(old) = release(stored_by) else { return print(SKIPPED) };
-    let mut cluster = Builder::default().binary(&old).start();
+    let mut cluster = Builder::default().old_release(&old).start();
     let replicate =
         format!("replicate -s node:{} -d replica --archive archive", cluster.nodes[0].peer);
     for (data, pack) in [(&b"before the pack"[..], true), (b"after the pack", false)] {
@@ -242,9 +285,6 @@ pub fn opens_whole_with(stored_by: (&str, &str), new: &Path) {
     }
     let _ = ["cert init shop", "cert node n1", "cert admin ann --role admin", "cert revoke ann"]
         .map(|line| done(&old, &cluster, line));
-    let root = |cluster: &Cluster, i: usize| {
-        Client::connect(cluster.nodes[i].durus).unwrap().load(0).unwrap()
-    };
     let stored = root(&cluster, 0);
     cluster.terminate(0);
     cluster.kill(1);
@@ -258,6 +298,7 @@ pub fn opens_whole_with(stored_by: (&str, &str), new: &Path) {
         shown.contains("node n1 of cluster shop, valid") && shown.contains("was revoked"),
         "{shown}"
     );
+    cluster.old_ctl = None;
     cluster.launch_by(0, Command::new(new));
     (1..3).for_each(|i| cluster.launch_by(i, Command::new(packmaster())));
     cluster.wait_healthy();

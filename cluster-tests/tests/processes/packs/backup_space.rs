@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use cluster_tests::binary::{PREVIOUS, RELEASE_0_5, packmaster, release};
+use cluster_tests::binary::{PREVIOUS, packmaster, release};
 use cluster_tests::cluster::{Builder, Cluster, Ctl};
 use cluster_tests::disks::SmallDisk;
 use cluster_tests::fixture::print;
@@ -136,17 +136,7 @@ fn a_disk_is_told_from_that_of_the_node_also_if_the_data_directory_is_hidden() {
 #[test]
 #[ignore = "the long run"]
 fn long_run_a_refusal_reaches_the_status_through_a_node_of_the_previous_release() {
-    check_refusal_through_old_node(PREVIOUS);
-}
-
-#[test]
-#[ignore = "the long run"]
-fn long_run_a_refusal_reaches_the_status_through_a_node_of_release_0_5() {
-    check_refusal_through_old_node(RELEASE_0_5);
-}
-
-fn check_refusal_through_old_node(version: (&str, &str)) {
-    let Some(old) = release(version).filter(|_| small_disks("a refusal and an old node")) else {
+    let Some(old) = release(PREVIOUS).filter(|_| small_disks("a refusal and an old node")) else {
         return print("SKIPPED: a refusal and an old node: this checkout lacks the release");
     };
     let mut cluster = Builder::default().binary(&old).start();

@@ -299,10 +299,9 @@ fn long_run_a_cluster_of_release_0_4_gets_the_command_and_can_still_go_back() {
     if !small_disks("low space") {
         return;
     }
-    let mut cluster = Builder::default().nodes(1).binary(&old).small_disks_mib(DISK_MIB).start();
-    assert!(cluster.terminate(0).success());
-    cluster.launch_by(0, std::process::Command::new(cluster_tests::binary::packmaster()));
-    cluster.wait_healthy();
+    let mut cluster =
+        Builder::default().nodes(1).old_release(&old).small_disks_mib(DISK_MIB).start();
+    cluster.upgrade_all_at_once();
     assert_eq!(low_space_setting(&cluster), "off");
     make_garbage(&cluster, 7, 22);
     let problem = wait_problem(&cluster, "pack_needed");
@@ -311,6 +310,7 @@ fn long_run_a_cluster_of_release_0_4_gets_the_command_and_can_still_go_back() {
     wait_no_problem(&cluster);
     assert!(cluster.terminate(0).success());
     cluster.launch_by(0, std::process::Command::new(&old));
+    cluster.old_ctl = Some(old);
     cluster.wait_healthy();
     cluster.finish();
 }
