@@ -5,9 +5,9 @@ use std::process::ExitCode;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, FromArgMatches, Parser};
-use packmaster::tools::setup;
-use packmaster::{config, ctl, node, proxy, security, tools};
-use packmaster_server::{errln, sudo, terminal};
+use packmaster_cli::tools::setup;
+use packmaster_cli::{ctl, tools};
+use packmaster_server::{config, errln, node, proxy, security, sudo, terminal};
 
 /// A highly available storage server for Durus
 #[derive(Debug, Parser)]
@@ -120,14 +120,14 @@ fn point_to_ctl(mut error: clap::Error, words: &[OsString]) -> clap::Error {
 }
 
 fn main() -> ExitCode {
-    let words = ctl::member_as_argument(std::env::args_os().collect());
+    let words = ctl::rewrite_pause_node_flag(std::env::args_os().collect());
     let command = parse_command_line(words).unwrap_or_else(|error| error.exit());
     // As root, a node would leave files that its own user cannot read.
     let may_run_as_root = !matches!(command, Command::Node(_) | Command::Cluster(_));
-    packmaster_cli::tools::setup::service::record_own_start();
+    setup::service::record_own_start();
     let is_server = matches!(command, Command::Node(_) | Command::Proxy(_));
     if is_server || matches!(command, Command::Serve(_) | Command::Join(_)) {
-        packmaster_server::config::memory::adopt_cgroup_limit();
+        config::memory::adopt_cgroup_limit();
     }
     if is_server {
         packmaster_server::runtime::allocator::restart_with_fitting_settings();
@@ -157,7 +157,7 @@ fn run_subcommand(command: Command) -> ExitCode {
         Command::Playground(args) => tools::playground::run(args),
         Command::Drill(args) => tools::drill::run(args),
         Command::Node(args) => node::run(args),
-        Command::Proxy(args) => packmaster_cli::tools::proxy::run(args),
+        Command::Proxy(args) => tools::proxy::run(args),
         Command::Cluster(verb) => node::init::run(verb),
         Command::Ctl(args) => ctl::run(args),
         Command::Status(args) => ctl::run(args.into()),
@@ -169,8 +169,8 @@ fn run_subcommand(command: Command) -> ExitCode {
         Command::Bench(args) => tools::bench::run(args),
         Command::Config(args) => config::run(args),
         Command::Cert(args) => security::run(args),
-        Command::Completions(args) => tools::manual::completions(args, Cli::command()),
-        Command::Man(args) => tools::manual::man(args, Cli::command()),
+        Command::Completions(args) => tools::manual::print_completions(args, Cli::command()),
+        Command::Man(args) => tools::manual::write_man_pages(args, Cli::command()),
     }
 }
 

@@ -106,7 +106,7 @@ fn words_with_holes(arguments: &str) -> Vec<String> {
 fn parser_error(words: &[String]) -> Option<clap::Error> {
     let words = words.iter().map(String::as_str).filter(|word| !word.is_empty());
     let line = ["packmaster"].into_iter().chain(words).map(Into::into).collect();
-    crate::parse_command_line(packmaster::ctl::member_as_argument(line)).err()
+    crate::parse_command_line(packmaster_cli::ctl::rewrite_pause_node_flag(line)).err()
 }
 
 /// The parser's error, unless some filling of the holes is accepted.

@@ -16,8 +16,8 @@ use cluster_tests::binary::packmaster;
 use cluster_tests::child::{Limited, Running};
 use cluster_tests::client::record;
 use cluster_tests::journal::median;
-use packmaster::shelf::testing::plain_file;
-use packmaster::types::Chain;
+use packmaster_core::shelf::testing::plain_file;
+use packmaster_core::types::Chain;
 use serde_json::{Value, json};
 use sha1::{Digest, Sha1};
 

@@ -25,9 +25,9 @@ use cluster_tests::client::{Busy, Client, Committed, Loaded};
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::status::Status;
 use cluster_tests::usage::Usage;
-use packmaster::disk::posix::PosixDisk;
-use packmaster::storage::synced;
-use packmaster::types::Generation;
+use packmaster_core::storage::synced;
+use packmaster_core::types::Generation;
+use packmaster_server::disk::posix::PosixDisk;
 use serde_json::{Value, json};
 
 use crate::support::{Options, WORK_LIMIT, large};
@@ -95,7 +95,8 @@ fn give_file(cluster: &Cluster, shape: Shape) -> u64 {
             succeed(Command::new("cp").arg("--sparse=always").args([&made, &file]));
         }
         File::open(&file).and_then(|file| file.sync_all()).expect("sync the file");
-        synced::end(&PosixDisk::new(&node.data), Generation(1), bytes).expect("note that");
+        synced::record_clean_exit(&PosixDisk::new(&node.data), Generation(1), bytes)
+            .expect("note that");
     }
     bytes
 }

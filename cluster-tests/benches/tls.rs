@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 use cluster_tests::client::Busy;
 use cluster_tests::cluster::{Builder, Cluster};
-use packmaster::security::Credentials;
+use packmaster_server::security::Credentials;
 use serde_json::json;
 
 use crate::support::driver::{P99_MS, REQUESTS, drive_master};

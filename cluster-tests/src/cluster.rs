@@ -16,8 +16,8 @@ use std::thread;
 use std::time::Duration;
 
 pub use builder::Builder;
-use packmaster::ctl::client::Client;
-use packmaster::security::{Authority, Credentials, DAY, PemFilePaths, Role};
+use packmaster_cli::ctl::client::Client;
+use packmaster_server::security::{Authority, Credentials, DAY, PemFilePaths, Role};
 use rustix::io::retry_on_intr;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use serde::Deserialize;

@@ -34,7 +34,3 @@ pub mod stock_client;
 pub mod usage;
 pub mod wait;
 pub mod writer;
-
-#[cfg(doc)]
-#[doc = include_str!("../released.txt")]
-pub mod released {}

@@ -75,7 +75,6 @@ impl From<InviteArgs> for Args {
 }
 
 /// The commands as `--help` lists them.
-#[doc(hidden)]
 pub const GROUPS: [(&str, &[&str]); 6] = [
     ("Look at the cluster", &["status", "history", "top", "log", "generations", "probe"]),
     (

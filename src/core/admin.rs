@@ -11,7 +11,6 @@
 //! Nothing here reads a clock, a file or a socket.
 
 pub mod advice;
-#[doc(hidden)]
 pub mod dispatch;
 pub mod events;
 pub mod listings;
@@ -19,7 +18,6 @@ pub mod model;
 pub mod problems;
 pub mod render;
 pub mod status;
-#[doc(hidden)]
 pub mod testing;
 pub mod view;
 

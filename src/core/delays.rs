@@ -35,11 +35,6 @@ impl RetryTimer {
         due
     }
 
-    #[doc(hidden)]
-    pub fn take(&mut self, after_ms: u64, now: Now) -> bool {
-        self.take_if_due(after_ms, now)
-    }
-
     /// Makes the action due at once.
     pub fn reset(&mut self) {
         self.last = None;

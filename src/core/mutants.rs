@@ -18,7 +18,7 @@ macro_rules! mutant {
     };
 }
 
-macro_rules! mutant_enum {
+macro_rules! mutants {
     ($($name:ident: $rule:literal, $source:literal;)*) => {
         /// The rules, each with the name of its switch.
         #[derive(Clone, Copy, PartialEq, Eq)]
@@ -47,39 +47,6 @@ macro_rules! mutant_enum {
             /// Where the rule comes from: a bug in another system, a bug of packmaster, or its design.
             pub fn source(self) -> &'static str {
                 match self { $(Mutant::$name => $source,)* }
-            }
-        }
-    };
-}
-
-macro_rules! mutants {
-    ($($name:ident: $rule:literal, $source:literal;)* @not_exported $($later:tt)*) => {
-        mutant_enum!($($name: $rule, $source;)* $($later)*);
-
-        /// The rules that the library exports. A released enum gains no variants.
-        pub mod released {
-            mutant_enum!($($name: $rule, $source;)*);
-
-            const fn current(mutant: Mutant) -> super::Mutant {
-                match mutant { $(Mutant::$name => super::Mutant::$name,)* }
-            }
-
-            /// See [`super::broken`].
-            #[cfg(debug_assertions)]
-            pub fn broken(mutant: Mutant) -> bool {
-                super::broken(current(mutant))
-            }
-
-            /// See [`super::broken`].
-            #[cfg(not(debug_assertions))]
-            pub const fn broken(mutant: Mutant) -> bool {
-                super::broken(current(mutant))
-            }
-
-            /// See [`super::with`].
-            #[cfg(debug_assertions)]
-            pub fn with<T>(mutant: Mutant, run: impl FnOnce() -> T) -> (T, u64) {
-                super::with(current(mutant), run)
             }
         }
     };
@@ -375,7 +342,6 @@ mutants! {
     CandidatesCompete: "a candidate lets a better one go first", "packmaster 0.4.0";
     ProposalsPileUp: "a command that waits in the Raft log is not appended again", "packmaster 0.4.0";
     PromiseAwaitsRaft: "after the loss of a master, the voters promise while Raft stores the fence", "packmaster 0.4.0";
-    @not_exported
     LeadGivenToAnyVoter: "a leaving Raft leader hands over to a voter that has the log", "packmaster 0.6.0";
     LeadsBeforeTermStored: "a Raft leader sends nothing before its term is stored", "packmaster 0.7.0";
     // A cluster that waits for an administrator.

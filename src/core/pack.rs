@@ -330,7 +330,6 @@ impl Job {
     }
 
     /// The part of `moved` that counts against the rate. What clients add meanwhile allows a job more (`pace`).
-    #[doc(hidden)]
     pub fn paced_bytes(&self) -> u64 {
         match self {
             _ if mutant!(ChaseKeepsToRate) => self.moved(),

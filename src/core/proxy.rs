@@ -205,7 +205,6 @@ impl Proxy {
     }
 
     /// Passes in the voters that an earlier process has stored, unless that process has handed over newer ones.
-    #[doc(hidden)]
     pub fn remember_voters(&mut self, voters: KnownVoters) {
         if self.nodes.known_voters().is_none() && !mutant!(KnownVotersForgotten) {
             self.nodes.set_known_voters(Some(voters));
@@ -213,13 +212,11 @@ impl Proxy {
     }
 
     /// What to store for [`Proxy::remember_voters`], if that has changed since the last call.
-    #[doc(hidden)]
     pub fn take_changed_voters(&mut self) -> Option<Option<KnownVoters>> {
         self.nodes.take_change_of_known_voters().then(|| self.nodes.known_voters().cloned())
     }
 
     /// An administrator lets the proxy follow the master that it refuses at present for its former voters.
-    #[doc(hidden)]
     pub fn accept_rollback(&mut self) {
         if self.nodes.reaches_only_former_voters(self.now) {
             slog::warn!(
@@ -245,33 +242,28 @@ impl Proxy {
     }
 
     /// Sets the memory limit of this process. Call before `step`.
-    #[doc(hidden)]
     pub fn set_memory_limit(&mut self, limit: Option<MemoryLimit>) {
         self.enrollment.sessions.set_own_memory_limit(limit.clone());
         self.memory_limit = limit;
     }
 
     /// For the simulator: the clients that this proxy keeps waiting.
-    #[doc(hidden)]
     pub fn waits(&self) -> Vec<crate::durus::waits::Wait> {
         self.enrollment.sessions.memory_waits()
     }
 
     /// Panics if the state breaks a rule that the code relies on. The simulator calls this after its steps.
-    #[doc(hidden)]
     pub fn check_invariants(&self) {
         self.enrollment.sessions.check_invariants();
     }
 
     /// For the simulator, whose commits are small. It holds until the cluster forgets this proxy.
-    #[doc(hidden)]
     pub fn with_large_commit_threshold(mut self, bytes: u64) -> Proxy {
         self.enrollment.sessions = self.enrollment.sessions.with_large_commit_threshold(bytes);
         self
     }
 
     /// For the simulator, in which a byte of a commit takes as long as this many real ones.
-    #[doc(hidden)]
     pub fn with_byte_scale(self, byte_scale: u64) -> Proxy {
         Proxy { byte_scale, ..self }
     }

@@ -210,11 +210,6 @@ impl From<NodeId> for u64 {
     }
 }
 
-/// Like [`crate::parse::byte_size`], but returns None instead of an error.
-pub fn parse_bytes(text: &str) -> Option<u64> {
-    crate::parse::byte_size(text).ok()
-}
-
 /// Formats a number of bytes for people, such as "17 B" or "1.5 MiB".
 pub fn bytes_text(bytes: u64) -> String {
     const UNITS: [&str; 5] = ["KiB", "MiB", "GiB", "TiB", "PiB"];

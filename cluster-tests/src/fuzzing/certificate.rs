@@ -1,7 +1,7 @@
 //! Whom a certificate names. The input is tried as a whole certificate, and as the list of its names: one in each line,
 //! a host name if it begins with `dns:`, and otherwise a URI. A reader of a few lines says whom such a list names.
 
-use packmaster::security::Identity;
+use packmaster_server::security::Identity;
 
 use super::seeds::Seed;
 

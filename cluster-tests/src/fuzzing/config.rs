@@ -1,7 +1,7 @@
 //! Configuration files: text, then overrides, separated by zero bytes. The result is a checked `Config` or an error
 //! that names the place.
 
-use packmaster::config::{Config, ConfigError, DurusAddress, RawConfig};
+use packmaster_server::config::{Config, ConfigError, DurusAddress, RawConfig};
 
 /// A message shortens a long line only after so many characters.
 const QUOTED_CHARS_MIN: usize = 200;

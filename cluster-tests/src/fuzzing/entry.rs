@@ -3,12 +3,13 @@
 
 use std::cell::RefCell;
 
-use packmaster::admin::{status, testing};
-use packmaster::enrolment::home::EnrolmentDirectory;
-use packmaster::enrolment::issuer::{Issuer, VALID_S_MAX, found};
-use packmaster::enrolment::token;
-use packmaster::proto::entry::request::Kind;
-use packmaster::proto::entry::{Admit, Invite, Redeem, Refresh, Request, Token};
+use packmaster_core::admin::status;
+use packmaster_core::admin::testing;
+use packmaster_proto::entry::request::Kind;
+use packmaster_proto::entry::{Admit, Invite, Redeem, Refresh, Request, Token};
+use packmaster_server::enrolment::home::EnrolmentDirectory;
+use packmaster_server::enrolment::issuer::{Issuer, VALID_S_MAX, create_ca_and_first_cert};
+use packmaster_server::enrolment::token;
 use prost::Message;
 use tempfile::TempDir;
 
@@ -28,7 +29,7 @@ thread_local! {
 fn inviting() -> Inviting {
     let dir = tempfile::tempdir().expect("create a directory");
     let home = EnrolmentDirectory::new(dir.path()).expect("it is a path");
-    found(&home, "shop", "n1").expect("make an authority");
+    create_ca_and_first_cert(&home, "shop", "n1").expect("make an authority");
     let (issuer, invite) =
         (Issuer::new(home), Invite { valid_s: VALID_S_MAX, ..Invite::default() });
     let invited = issuer.invite(&invite, "ann", "db1:3972", &status::status(&testing::view(1)));

@@ -3,10 +3,10 @@
 
 use std::sync::LazyLock;
 
-use packmaster::config::{Config, EXAMPLE};
-use packmaster::node::book::AddressBook;
-use packmaster::node::hello::PeerKind;
-use packmaster::proto::control::{Hello, Lane, Member};
+use packmaster_proto::control::{Hello, Lane, Member};
+use packmaster_server::config::{Config, EXAMPLE};
+use packmaster_server::node::peers::address_book::AddressBook;
+use packmaster_server::node::peers::hello::PeerKind;
 use prost::Message;
 
 use super::seeds::Seed;

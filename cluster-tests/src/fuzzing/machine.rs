@@ -5,16 +5,16 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use packmaster::durus::Limits;
-use packmaster::node::core::{Action, Core, Input, Setup, StartError, Timing, start};
-use packmaster::pack::{Job, JobStepResult};
-use packmaster::proto::admin::AdminRequest;
-use packmaster::proto::control::{Member, PeerMessage, RaftRecord};
-use packmaster::raft::RaftLog;
-use packmaster::storage::mem::MemDisk;
-use packmaster::storage::task::{CURRENT, DiskTask, perform};
-use packmaster::storage::{Disk, DiskFile};
-use packmaster::types::{BootId, ConnId, NodeId, Now};
+use packmaster_core::durus::Limits;
+use packmaster_core::node::{Action, Core, Input, Setup, StartError, Timing, start};
+use packmaster_core::pack::{Job, JobStepResult};
+use packmaster_core::raft::RaftLog;
+use packmaster_core::storage::mem::MemDisk;
+use packmaster_core::storage::task::{CURRENT, DiskTask, perform};
+use packmaster_core::storage::{Disk, DiskFile};
+use packmaster_core::types::{BootId, ConnId, NodeId, Now};
+use packmaster_proto::admin::AdminRequest;
+use packmaster_proto::control::{Member, PeerMessage, RaftRecord};
 
 const WALL_US: u64 = 1_780_000_000_000_000;
 /// After this many rounds in which everything may continue, a node counts as busy with itself for ever.

@@ -11,16 +11,17 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use packmaster::node::frame;
-use packmaster::proto::control::peer_message::Kind;
-use packmaster::proto::control::{
+use packmaster_core::shelf;
+use packmaster_core::shelf::{SealInfo, TransactionKind as TxKind, TxMeta};
+use packmaster_core::types::{Chain, CommitId, Epoch, Generation, Oid, Seq};
+use packmaster_proto::control::peer_message::Kind;
+use packmaster_proto::control::{
     Command, FenceReport, FenceRequest, PeerMessage, Propose, RaftConfState, RaftEntry,
     RaftMessage, RaftSnapshot,
 };
-use packmaster::proto::replication as pb;
-use packmaster::proto::replication::client_request::Ask;
-use packmaster::shelf::{self, SealInfo, TransactionKind as TxKind, TxMeta};
-use packmaster::types::{Chain, CommitId, Epoch, Generation, Oid, Seq};
+use packmaster_proto::replication as pb;
+use packmaster_proto::replication::client_request::Ask;
+use packmaster_server::net::frame;
 use packmaster_sim::format::{self, ValidFile};
 use packmaster_sim::parse::Hash;
 use prost::Message;
@@ -641,7 +642,7 @@ mod tests {
             says(&mut node, Kind::FenceRequest(fence));
             let append = append(&node, |_, append| append.epoch = epoch);
             says(&mut node, Kind::Append(append));
-            let beat = packmaster::proto::control::Beat { promised: epoch, ..Default::default() };
+            let beat = packmaster_proto::control::Beat { promised: epoch, ..Default::default() };
             says(&mut node, Kind::Beat(Box::new(beat)));
         }
         node.happens(Event::Later(200_000));

@@ -7,13 +7,14 @@
 
 use std::sync::Arc;
 
-use packmaster::proto::control::{
+use packmaster_core::raft::{Driver, OpenedLogContent, RaftLog};
+use packmaster_core::storage::mem::MemDisk;
+use packmaster_core::storage::promise;
+use packmaster_core::storage::{Disk, DiskFile};
+use packmaster_core::types::{Epoch, NodeId};
+use packmaster_proto::control::{
     RaftConfState, RaftEntry, RaftHardState, RaftRecord, RaftSnapshot,
 };
-use packmaster::raft::{Driver, OpenedLogContent, RaftLog};
-use packmaster::storage::mem::MemDisk;
-use packmaster::storage::{Disk, DiskFile, promise};
-use packmaster::types::{Epoch, NodeId};
 use packmaster_sim::parse;
 use prost::Message;
 

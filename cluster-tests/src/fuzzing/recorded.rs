@@ -9,12 +9,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::OnceLock;
 
 use bytes::Bytes;
-use packmaster::control::{Member, Role};
-use packmaster::proto::admin::admin_request::Verb;
-use packmaster::proto::admin::{AdminRequest, Promote};
-use packmaster::proto::control::PeerMessage;
-use packmaster::proto::control::peer_message::Kind;
-use packmaster::types::NodeId;
+use packmaster_core::control::{Member, Role};
+use packmaster_core::types::NodeId;
+use packmaster_proto::admin::admin_request::Verb;
+use packmaster_proto::admin::{AdminRequest, Promote};
+use packmaster_proto::control::PeerMessage;
+use packmaster_proto::control::peer_message::Kind;
 use packmaster_sim::format;
 
 use super::machine::{Event, Machine, Word};

@@ -6,12 +6,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use packmaster::config::EXAMPLE;
-use packmaster::node::frame;
-use packmaster::node::hello::OwnIdentity;
-use packmaster::proto::control::Lane;
-use packmaster::shelf::{self, TransactionKind, TxMeta};
-use packmaster::types::{BootId, Chain, CommitId, Epoch, NodeId, Oid, Seq};
+use packmaster_core::shelf;
+use packmaster_core::shelf::{TransactionKind, TxMeta};
+use packmaster_core::types::{BootId, Chain, CommitId, Epoch, NodeId, Oid, Seq};
+use packmaster_proto::control::Lane;
+use packmaster_server::config::EXAMPLE;
+use packmaster_server::net::frame;
+use packmaster_server::node::peers::hello::OwnIdentity;
 use prost::Message;
 
 use super::machine::{Event, Machine, disk_with, read};
@@ -253,7 +254,7 @@ fn one_of_each() -> BTreeMap<String, usize> {
         let name: String =
             text.trim_start_matches("Some(").chars().take_while(|c| *c != '(').collect();
         let kind = match &message.kind {
-            Some(packmaster::proto::control::peer_message::Kind::Raft(raft)) => {
+            Some(packmaster_proto::control::peer_message::Kind::Raft(raft)) => {
                 format!("-{}-{}", raft.msg_type, raft.entries.len().min(1))
             }
             _ => String::new(),

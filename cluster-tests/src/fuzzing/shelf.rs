@@ -7,14 +7,14 @@
 //! Loaded objects are those that `format` has read. After a torn or damaged tail is cut off, the file opens. Adopting
 //! makes a readable file valid, and does not change any other.
 
-use packmaster::shelf::{
+use packmaster_cli::tools::shelf::{SuggestedRemedy, verify_named_file};
+use packmaster_core::shelf::{
     OffsetMap, OffsetMapLayout, OpenedShelf, PREAMBLE, SealInfo, Shelf, ShelfError,
     SlotValueGenerator, TornTail, TransactionKind, TxMeta, adopt, build, parse, refs,
     split_transactions,
 };
-use packmaster::storage::mem::MemDisk;
-use packmaster::tools::shelf::{SuggestedRemedy, examine};
-use packmaster::types::{Chain, CommitId, Epoch, Generation, Oid, Seq};
+use packmaster_core::storage::mem::MemDisk;
+use packmaster_core::types::{Chain, CommitId, Epoch, Generation, Oid, Seq};
 use packmaster_sim::format::{self, ValidFile};
 use packmaster_sim::parse::sha;
 
@@ -108,7 +108,7 @@ fn check_contents(disk: &MemDisk, shelf: &Shelf, whole: &ValidFile) {
 fn check_verify(bytes: &[u8], judged: &Result<ValidFile, String>) {
     let disk = disk_with(NAME, bytes);
     let opened = Shelf::open(&disk, NAME);
-    let said = examine(&disk, NAME);
+    let said = verify_named_file(&disk, NAME);
     let wanted = match &opened {
         Ok(OpenedShelf { torn: None, .. }) => Ok(None),
         Ok(OpenedShelf { torn: Some(_), .. }) => Ok(Some("adopt --cut-torn")),
@@ -297,7 +297,7 @@ impl State {
         if kind == TransactionKind::Commit {
             for _ in 0..script.below(4) {
                 let (oid, record) = object(script);
-                if packmaster::shelf::check_record(Oid(oid), &record).is_ok() {
+                if packmaster_core::shelf::check_record(Oid(oid), &record).is_ok() {
                     records.push((Oid(oid), record.into()));
                 }
             }

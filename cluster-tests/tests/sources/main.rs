@@ -1,9 +1,7 @@
 //! Checks the sources against the rules of `src/ARCHITECTURE.md` and `CONTRIBUTING.md`.
 
-mod exports;
 mod layers;
 mod layout;
 mod modules;
 mod proc_paths;
 mod records;
-mod released_types;

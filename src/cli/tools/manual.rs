@@ -72,7 +72,6 @@ pub fn with_wrapped_help(command: clap::Command) -> clap::Command {
 }
 
 /// Wraps the help of the whole program. Its commands are listed in `groups`, and those of `ctl` in `ctl_groups`.
-#[doc(hidden)]
 pub fn fitted_in_groups(program: Command, groups: &[Group], ctl_groups: &[Group]) -> Command {
     let program = program.mut_subcommand("ctl", |ctl| with_grouped_help(ctl, ctl_groups, WIDTH));
     with_wrapped_help(with_grouped_help(program, groups, WIDTH))

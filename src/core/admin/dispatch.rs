@@ -29,8 +29,11 @@ pub enum AdminHandlerKind {
     WayBack,
     /// The core's knowledge of the archive and of backups.
     Archive,
-    /// The core's Durus sessions, which count their clients' activity for `for_ms` milliseconds (`ctl top`).
-    Top { for_ms: u32 },
+    /// The core's Durus sessions, which count their clients' activity (`ctl top`).
+    Top {
+        /// For how many milliseconds they count.
+        for_ms: u32,
+    },
     /// The core's handler that reads files for backups and replicas.
     Copies,
     /// The core's `Admin`, which answers from what this node knows.

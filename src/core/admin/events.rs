@@ -158,11 +158,6 @@ impl EventDetector {
         events
     }
 
-    #[doc(hidden)]
-    pub fn step(&mut self, status: &Status, history: &[Decision], now: Now) -> Vec<Event> {
-        self.detect_events(status, history, now)
-    }
-
     fn detect_problem_events(&mut self, status: &Status, now: Now) -> Vec<Event> {
         let key = |problem: &Problem| (problem.code.clone(), problem.subject.clone());
         let present =

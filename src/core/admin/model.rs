@@ -172,11 +172,6 @@ impl Status {
         self.node(&self.answered_by)
     }
 
-    #[doc(hidden)]
-    pub fn own(&self) -> Option<&NodeStatus> {
-        self.own_node()
-    }
-
     /// False for a node without a Raft log. Its `nodes` may lack members, and may give them the wrong roles.
     pub fn knows_members(&self) -> bool {
         self.epoch > 0 || !self.own_node().is_some_and(|own| own.has_no_votes)

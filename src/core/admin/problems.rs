@@ -345,7 +345,6 @@ impl Status {
     }
 
     /// What to do if the answering node has a new disk, which waits to be admitted.
-    #[doc(hidden)]
     pub fn admission_step(&self) -> Option<NextStep> {
         let name = &self.own_node().filter(|own| own.state == NEW_DISK_STATE)?.name;
         let why = format!(
@@ -358,7 +357,6 @@ impl Status {
     }
 
     /// Whether this slave is in sync, but has been too far behind to serve clients for some seconds.
-    #[doc(hidden)]
     pub fn is_unready_for_lag(&self, name: &str) -> bool {
         let mut of_node =
             self.problems.iter().filter(|problem| problem.subject.as_deref() == Some(name));
@@ -366,7 +364,6 @@ impl Status {
     }
 
     /// Whether commits wait for a voter that has to catch up.
-    #[doc(hidden)]
     pub fn do_commits_wait_for_catch_up(&self) -> bool {
         self.problems.iter().any(|problem| problem.code == COMMITS_WAIT_CODE)
     }

@@ -411,11 +411,6 @@ impl ClusterView {
         (self.state.opened && is_serving).then_some(master)
     }
 
-    #[doc(hidden)]
-    pub fn open_master(&self) -> Option<NodeId> {
-        self.serving_master()
-    }
-
     /// Whether the node is in sync: it is the serving master, a witness, or a slave that follows the master. It must
     /// also have a recent heartbeat, have promised the present epoch, take part, and be neither quarantined, failing
     /// nor stalled. False for all nodes while no master is serving. A process that was suspended reports its old epoch

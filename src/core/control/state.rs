@@ -554,11 +554,6 @@ impl State {
         self.outvoted_builds.iter().map(|(node, odd)| (*node, odd))
     }
 
-    #[doc(hidden)]
-    pub fn odd_builds(&self) -> impl Iterator<Item = (NodeId, &OutvotedBuild)> {
-        self.outvoted_builds()
-    }
-
     /// How the last pack ended. A cancelled pack that starts again automatically does not count.
     pub fn rested(&self) -> LastPackEnd {
         self.last_pack_end

@@ -307,14 +307,12 @@ impl Core {
     }
 
     /// The status as of the last step. The simulator reads it without disturbing the node.
-    #[doc(hidden)]
     pub fn status(&self) -> crate::admin::model::StatusReport {
         let view = admin::cluster_view(&heartbeat_for_own_status(self), &self.cx);
         crate::admin::status::report(&view)
     }
 
     /// For the simulator: the clients that this node keeps waiting.
-    #[doc(hidden)]
     pub fn waits(&self) -> Vec<crate::durus::waits::Wait> {
         let mut waits = self.clients.memory_waits();
         waits.extend(
@@ -324,7 +322,6 @@ impl Core {
     }
 
     /// Panics if the state breaks a rule that the code relies on. The simulator calls this after every step.
-    #[doc(hidden)]
     pub fn check_invariants(&self) {
         if self.cx.has_exited() {
             return;

@@ -78,11 +78,6 @@ impl ObjectLocations {
         self.record_offsets.get(oid)
     }
 
-    #[doc(hidden)]
-    pub fn place(&self, oid: Oid) -> Option<u64> {
-        self.record_offset(oid)
-    }
-
     /// The record of an object, which begins with its oid.
     pub fn record(&mut self, oid: Oid) -> Result<Option<&[u8]>, JobError> {
         match self.record_offsets.get(oid) {

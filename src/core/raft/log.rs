@@ -156,14 +156,6 @@ impl RaftLog {
         RaftLog::open(disk)
     }
 
-    #[doc(hidden)]
-    pub fn anew(
-        disk: Arc<dyn Disk>,
-        keep: bool,
-    ) -> Result<(RaftLog, OpenedLogContent), RaftLogError> {
-        Self::replace_lost_log(disk, keep)
-    }
-
     /// Reads the log, repairs what one valid copy allows, and creates a new log if there is none.
     pub fn open(disk: Arc<dyn Disk>) -> Result<(RaftLog, OpenedLogContent), RaftLogError> {
         let [a, b] = [read(&*disk, FILE_NAMES[0])?, read(&*disk, FILE_NAMES[1])?];
@@ -243,11 +235,6 @@ impl RaftLog {
         self.has_write_failed = done.is_err();
         done.map_err(|error| disk_space::note_if_full(&*self.disk, error, 2 * self.file_len))?;
         Ok(true)
-    }
-
-    #[doc(hidden)]
-    pub fn keep_names(&mut self) -> Result<bool, RaftLogError> {
-        self.repair_files_if_needed()
     }
 
     /// Whether either copy is missing anything that was appended.

@@ -80,11 +80,6 @@ impl Replica {
         Some(state.to_replica_file(self.replacement_count))
     }
 
-    #[doc(hidden)]
-    pub fn held(&self) -> Option<ReplicaFile> {
-        self.undamaged_file()
-    }
-
     /// Sets `ReplicaFile::archived`, unless the replica has been replaced since `copy`.
     pub fn note_archived(&mut self, copy: u64, object: String) {
         if let Some(state) = &mut self.open_state

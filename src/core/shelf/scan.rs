@@ -233,11 +233,6 @@ impl Scan {
         }
     }
 
-    #[doc(hidden)]
-    pub fn going_on(file: Arc<dyn DiskFile>, end: u64, reached: &ScanResumePoint) -> Scan {
-        Self::resume_from(file, end, reached)
-    }
-
     /// The state from which another scan can continue; None before the end of the offset map.
     ///
     /// An empty transaction at the end does not count: stock Durus writes the length of a transaction last, so an
@@ -293,11 +288,6 @@ impl Scan {
     /// Scans a file to which nothing is written.
     pub fn of_unchanging_file(file: Arc<dyn DiskFile>) -> Result<Scan, ShelfError> {
         Scan::new(file, None)?.expecting_chain()
-    }
-
-    #[doc(hidden)]
-    pub fn still(file: Arc<dyn DiskFile>) -> Result<Scan, ShelfError> {
-        Self::of_unchanging_file(file)
     }
 
     /// Turns off hashing during the scan if the file does not end in a chain record: such a file has no seal, or will

@@ -298,11 +298,6 @@ impl Shelf {
         Ok(self.end_of(tip.seq) == Some(tip.offset) && self.tip_at(tip.seq)? == Some(*tip))
     }
 
-    #[doc(hidden)]
-    pub fn find(&self, tip: &Tip) -> Result<bool, ShelfError> {
-        self.has_tip(tip)
-    }
-
     /// The offset at which the transaction of this seq ends; None if it is not between the seal and the tip.
     pub fn end_of(&self, seq: Seq) -> Option<u64> {
         let nth = seq.0.checked_sub(self.seal.cut.0)?;

@@ -256,11 +256,6 @@ impl TxBuilder {
         nth == records.len()
     }
 
-    #[doc(hidden)]
-    pub fn go_on(&mut self, records: &[(Oid, Bytes)], bytes_max: usize) -> bool {
-        self.add_records(records, bytes_max)
-    }
-
     /// Whether the chain was computed for a transaction that comes after `prev`.
     pub fn follows(&self, prev: &Chain) -> bool {
         self.previous_chain == *prev
@@ -330,11 +325,6 @@ impl ChainSoFar {
             self.hasher.update(more);
             self.unhashed.start = upto;
         }
-    }
-
-    #[doc(hidden)]
-    pub fn go_on(&mut self, tx: &[u8]) {
-        self.hash_new_bytes(tx)
     }
 
     /// Returns the chain after all bytes were added.

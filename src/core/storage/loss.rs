@@ -57,18 +57,6 @@ impl LossBound {
         let grown = generation > self.generation || durable.offset >= self.end;
         began || (announced && grown) || self.bound.is_some_and(|bound| has(&bound))
     }
-
-    #[doc(hidden)]
-    pub fn is_made_good(
-        &self,
-        epoch: Epoch,
-        generation: Generation,
-        durable: Tip,
-        announced: bool,
-        has: impl Fn(&Tip) -> bool,
-    ) -> bool {
-        self.is_recovered(epoch, generation, durable, announced, has)
-    }
 }
 
 /// Reads the loss that is not recovered yet. If its record cannot be decoded, anything up to now counts as lost.

@@ -44,15 +44,6 @@ impl LastTransaction {
         }
         LastTransaction::read(len, |offset, buf| source.read(file.id, offset, buf, len))
     }
-
-    #[doc(hidden)]
-    pub fn offered(
-        source: &mut dyn Source,
-        file: &FileOffer,
-        len: u64,
-    ) -> Result<Option<LastTransaction>, SourceError> {
-        Self::read_from_source(source, file, len)
-    }
 }
 
 #[cfg(test)]

@@ -80,13 +80,7 @@ impl EnrolmentDirectory {
         EnrolmentDirectory::new(&tls.parent()?.join(".")).ok()
     }
 
-    #[doc(hidden)]
-    pub fn of(files: &PemFilePaths) -> Option<EnrolmentDirectory> {
-        Self::containing_cert_files(files)
-    }
-
     /// The home whose own configuration this file is.
-    #[doc(hidden)]
     pub fn of_configuration(file: &Path) -> Option<EnrolmentDirectory> {
         let file = if file.is_symlink() { file.canonicalize().ok()? } else { file.to_owned() };
         let home = EnrolmentDirectory::new(crate::system::parent(&file)).ok()?;
@@ -127,7 +121,6 @@ impl EnrolmentDirectory {
     }
 
     /// The file in which a service records what it has started with. It goes with the unit.
-    #[doc(hidden)]
     pub fn service_record(&self) -> PathBuf {
         self.tls().join("service.sha1")
     }
@@ -159,7 +152,6 @@ impl EnrolmentDirectory {
     }
 
     /// Keeps this directory from starting, also with release 0.6.0.
-    #[doc(hidden)]
     pub fn mark_replaced_by(&self, copy: &EnrolmentDirectory) -> Result<()> {
         let text = format!("{}{}\n", records::REPLACED_TEXT, copy.0.display());
         replace_file(&records::removal_path(self), &text, 0o644)
@@ -218,18 +210,8 @@ impl EnrolmentDirectory {
         self.metadata_path().exists()
     }
 
-    #[doc(hidden)]
-    pub fn has_note(&self) -> bool {
-        self.has_metadata()
-    }
-
     pub fn metadata(&self) -> Result<EnrolmentMetadata> {
         read_json(&self.metadata_path())
-    }
-
-    #[doc(hidden)]
-    pub fn note(&self) -> Result<EnrolmentMetadata> {
-        self.metadata()
     }
 
     /// Applies `change` to the `EnrolmentMetadata`, and writes it if it has changed. Calls from several threads are

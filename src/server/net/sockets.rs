@@ -61,22 +61,12 @@ impl ShutdownSender {
     pub fn request_shutdown(&self) {
         self.0.send_replace(true);
     }
-
-    #[doc(hidden)]
-    pub fn give(&self) {
-        self.request_shutdown()
-    }
 }
 
 impl ShutdownReceiver {
     pub async fn wait_for_shutdown(&self) {
         // An error means that the sender was dropped, which counts as the signal.
         let _ = self.0.clone().wait_for(|stop| *stop).await;
-    }
-
-    #[doc(hidden)]
-    pub async fn seen(&self) {
-        self.wait_for_shutdown().await
     }
 }
 

@@ -106,11 +106,6 @@ impl InputSender {
         SourceId(self.next_source_id.fetch_add(1, Ordering::Relaxed))
     }
 
-    #[doc(hidden)]
-    pub fn number(&self) -> SourceId {
-        self.allocate_source_id()
-    }
-
     pub fn attach_as(
         &self,
         id: SourceId,

@@ -65,7 +65,6 @@ pub(crate) async fn keep_status_text_current(
 
 /// The kind of a unit's status text. systemd stores only text, so the kind is encoded in the text's first words.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum StatusKind {
     Running,
     CannotStart,

@@ -88,11 +88,6 @@ impl Principal {
         self.refuse_in(request, false)
     }
 
-    #[doc(hidden)]
-    pub fn refuse(&self, request: &AdminRequest) -> Option<String> {
-        self.why_forbidden(request)
-    }
-
     /// Like `why_forbidden`. `invites` says whether the cluster issues certificates by invitation, which changes the
     /// advice.
     pub(crate) fn refuse_in(&self, request: &AdminRequest, invites: bool) -> Option<String> {

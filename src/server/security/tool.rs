@@ -98,7 +98,6 @@ impl Stream {
     }
 
     /// Limits each read and each write.
-    #[doc(hidden)]
     pub fn set_silence_timeout(&self, patience: Duration) -> io::Result<()> {
         self.set_read_timeout(patience)?;
         match self {

@@ -105,11 +105,6 @@ impl LogReopenTrigger {
     pub fn request_reopen(&self) {
         self.0.store(true, Ordering::Relaxed);
     }
-
-    #[doc(hidden)]
-    pub fn ask(&self) {
-        self.request_reopen()
-    }
 }
 
 /// A log file. One thread writes it, one record at a time.

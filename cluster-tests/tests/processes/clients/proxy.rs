@@ -12,9 +12,9 @@ use cluster_tests::cluster::{Builder, Certificates, Cluster};
 use cluster_tests::permit;
 use cluster_tests::ports::{Ports, allow_connections};
 use cluster_tests::proxy::Proxy;
-use packmaster::node::frame;
-use packmaster::proto::control::Hello;
-use packmaster::security::Role;
+use packmaster_proto::control::Hello;
+use packmaster_server::net::frame;
+use packmaster_server::security::Role;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
@@ -231,7 +231,8 @@ fn only_the_certificate_of_a_proxy_is_let_in_and_it_allows_nothing_else() {
     let node = cluster.nodes[cluster.running()[0]].peer;
     for role in [Role::Client, Role::Viewer, Role::Admin, Role::Proxy] {
         let credentials =
-            packmaster::security::Credentials::load(Some(&certs.issue(role, "eve"))).unwrap();
+            packmaster_server::security::Credentials::load(Some(&certs.issue(role, "eve")))
+                .unwrap();
         let mut stream = credentials.connect("", connect_tcp(node).unwrap()).unwrap();
         assert_eq!(greet_as_proxy(&mut stream).refused.is_empty(), role == Role::Proxy, "{role:?}");
     }
@@ -390,8 +391,8 @@ fn top_names_the_proxy_and_the_object_of_its_conflicts() {
 
 #[test]
 fn a_proxy_cannot_take_the_id_of_a_node() {
-    use packmaster::proto::proxy::link_message::Kind;
-    use packmaster::proto::proxy::{Follow, LinkMessage};
+    use packmaster_proto::proxy::link_message::Kind;
+    use packmaster_proto::proxy::{Follow, LinkMessage};
     let cluster = Builder::default().nodes(1).start();
     let mut stream = connect_tcp(cluster.nodes[0].peer).unwrap();
     let follow = Follow { proxy: greet_as_proxy(&mut stream).boot, ..Follow::default() };

@@ -5,7 +5,7 @@ use std::fs;
 
 use cluster_tests::disks::SlowDisk;
 use cluster_tests::wait;
-use packmaster::admin::model::Status;
+use packmaster_core::admin::model::Status;
 
 use super::hosts::{APP, Hosts, advises_nothing};
 

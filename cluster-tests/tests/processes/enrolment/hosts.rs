@@ -16,7 +16,7 @@ use cluster_tests::net::Net;
 use cluster_tests::python::Workload;
 use cluster_tests::wait::{self, LIMIT, LONG_LIMIT};
 use cluster_tests::{journal, permit, stock};
-use packmaster::admin::model::{Status, Verdict};
+use packmaster_core::admin::model::{Status, Verdict};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use signal_hook::consts::SIGINT;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cluster_tests::wait;
-use packmaster::admin::model::{Status, Verdict};
+use packmaster_core::admin::model::{Status, Verdict};
 use packmaster_core::delays::OLDER_EPOCH_MS;
 
 use super::hosts::{APP, Hosts, SERVE, Terminal};

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use cluster_tests::wait;
-use packmaster::admin::model::{Status, Verdict};
+use packmaster_core::admin::model::{Status, Verdict};
 use packmaster_core::next_step::NextStep;
 use serde::Deserialize;
 use serde_json::Value;

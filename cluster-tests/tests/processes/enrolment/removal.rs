@@ -1,7 +1,7 @@
 //! What becomes of the CA key and of certificates when members are removed and disks are replaced.
 
 use cluster_tests::wait;
-use packmaster::admin::model::Status;
+use packmaster_core::admin::model::Status;
 
 use super::hosts::{APP, Hosts};
 

@@ -1,7 +1,7 @@
 //! Enough disks are reset to snapshots that they form a majority. No commit may vanish without a word of the status.
 
 use cluster_tests::wait;
-use packmaster::admin::model::{Status, Verdict};
+use packmaster_core::admin::model::{Status, Verdict};
 
 use super::hosts::{APP, Hosts, SERVE, Terminal};
 use super::right_database::{get, set};

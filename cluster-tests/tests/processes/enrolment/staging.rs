@@ -1,7 +1,7 @@
 //! A copy of a site never touches its original: not its data, its archive, its backups or its proxies.
 
 use cluster_tests::wait;
-use packmaster::admin::model::Status;
+use packmaster_core::admin::model::Status;
 
 use super::hosts::{APP, Hosts, Terminal};
 use super::right_database::{after, get, set, start};

@@ -1,6 +1,6 @@
 //! Older files of a data directory are put beside its newer generations, which have the only copy of a commit.
 
-use packmaster::admin::model::Status;
+use packmaster_core::admin::model::Status;
 
 use super::hosts::{Hosts, Terminal};
 use super::right_database::{get, set};

@@ -4,8 +4,8 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use cluster_tests::wait;
-use packmaster::enrolment::token;
-use packmaster::proto::entry::Token;
+use packmaster_proto::entry::Token;
+use packmaster_server::enrolment::token;
 
 use super::hosts::{APP, Hosts};
 

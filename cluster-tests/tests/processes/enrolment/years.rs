@@ -16,7 +16,7 @@ use cluster_tests::disks::SmallDisk;
 use cluster_tests::fixture::print;
 use cluster_tests::python::Workload;
 use cluster_tests::wait::{self, LONG_LIMIT};
-use packmaster::admin::model::{DiskStatus, Status, Verdict};
+use packmaster_core::admin::model::{DiskStatus, Status, Verdict};
 
 use super::hosts::{APP, Hosts, SERVE, Terminal};
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use cluster_tests::cluster::{Builder, Certificates, Cluster};
 use cluster_tests::wait;
-use packmaster::security::Role;
+use packmaster_server::security::Role;
 use serde_json::Value;
 
 use crate::support::common::python;

@@ -8,7 +8,7 @@ use cluster_tests::client::{Client, Loaded, record};
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::damage::flip;
 use cluster_tests::wait::LONG_LIMIT;
-use packmaster::shelf::testing::plain_file;
+use packmaster_core::shelf::testing::plain_file;
 
 const BY_INDEX: &str = "opened by its saved index";
 const NOT_USED: &str = "the saved index is not used";

@@ -6,7 +6,7 @@ use std::fs;
 use cluster_tests::child::Running;
 use cluster_tests::client::{Client, Loaded, record};
 use cluster_tests::cluster::{Builder, Cluster};
-use packmaster::admin::advice::{Advice, NodeLocation};
+use packmaster_core::admin::advice::{Advice, NodeLocation};
 
 /// A rate that makes a pack last until the test lifts it, and the size of an object that the pack must copy.
 const SLOW_PACK: &str = "4KiB";

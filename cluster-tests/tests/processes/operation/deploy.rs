@@ -3,7 +3,7 @@
 use std::fs;
 
 use cluster_tests::cluster::Builder;
-use packmaster::config::Config;
+use packmaster_server::config::Config;
 use rustix::process::{Signal, kill_process};
 use tempfile::TempDir;
 

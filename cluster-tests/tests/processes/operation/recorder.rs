@@ -60,8 +60,11 @@ fn a_real_kill_replays_after_the_ring_has_wrapped_twice() {
             .contains("damaged")
     );
     let bytes = fs::read(&file).unwrap();
-    fs::write(&file, packmaster::recorder::file(&[bytes[..bytes.len() - 4].to_vec().into()]))
-        .unwrap();
+    fs::write(
+        &file,
+        packmaster_core::recorder::assemble_file(&[bytes[..bytes.len() - 4].to_vec().into()]),
+    )
+    .unwrap();
     let differs = cluster.type_line(&format!("packmaster replay {}", file.display()));
     assert!(differs.code == Some(1) && differs.stdout.contains("differs"), "{differs:?}");
 
@@ -143,10 +146,11 @@ fn an_archive_has_no_secrets_of_hooks_and_collectors() {
 #[test]
 #[ignore = "needs a file: RECORDING=/path/panic.rec"]
 fn one_recording() {
-    use packmaster::recorder::Outcome;
+    use packmaster_core::recorder::Outcome;
     let file =
         std::fs::read(std::env::var("RECORDING").expect("RECORDING is set")).expect("read it");
     let outcome =
-        packmaster::tools::replay::trace(file, false, &mut std::io::stdout()).expect("replay it");
+        packmaster_cli::tools::replay::replay_and_write_trace(file, false, &mut std::io::stdout())
+            .expect("replay it");
     assert_matches!(outcome, Outcome::Same | Outcome::Survived);
 }

@@ -157,7 +157,7 @@ fn what_clients_do_is_counted_exactly_while_the_collector_is_down() {
     assert_eq!(bob.load(anns).unwrap(), Loaded::Invalid);
 
     let admin =
-        packmaster::ctl::client::Client::new(vec![cluster.nodes[0].peer.to_string()], LIMIT);
+        packmaster_cli::ctl::client::Client::new(vec![cluster.nodes[0].peer.to_string()], LIMIT);
     let text = admin.metrics_text().unwrap();
     for line in [
         "commits_total 5",

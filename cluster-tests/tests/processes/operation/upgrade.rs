@@ -12,7 +12,7 @@ use cluster_tests::client::connect_tcp;
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::fixture::{Fixture, Place, print};
 use cluster_tests::proxy::Proxy;
-use packmaster::proto::control::Hello;
+use packmaster_proto::control::Hello;
 use prost::Message;
 use serde_json::Value;
 

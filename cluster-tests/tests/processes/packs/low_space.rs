@@ -4,7 +4,7 @@ use cluster_tests::binary::{RELEASE_0_4, release};
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::fixture::print;
 use cluster_tests::stock_client::StockClient;
-use packmaster::admin::model::Status;
+use packmaster_core::admin::model::Status;
 use packmaster_core::admin::problems::Problem;
 use serde_json::Value;
 

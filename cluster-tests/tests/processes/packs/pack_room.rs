@@ -7,7 +7,7 @@ use cluster_tests::client::{Client, Committed, record};
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::stock_client::StockClient;
 use cluster_tests::wait::LONG_LIMIT;
-use packmaster::admin::model::Status;
+use packmaster_core::admin::model::Status;
 
 use crate::copies::own_archive::set;
 use crate::packs::low_space::{

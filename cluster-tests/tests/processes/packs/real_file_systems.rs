@@ -12,8 +12,8 @@ use cluster_tests::client::Client;
 use cluster_tests::cluster::{Builder, Cluster, command_on};
 use cluster_tests::disks::{AS_SERVICE_USER, FileSystem, SERVICE_USER};
 use cluster_tests::stock_client::StockClient;
-use packmaster::disk::posix::PosixDisk;
 use packmaster_core::storage::Disk;
+use packmaster_server::disk::posix::PosixDisk;
 
 use crate::packs::full_disks::{
     check_one_full_disk, check_only_reads, check_reads_failovers_and_restarts, fill_all,

@@ -8,7 +8,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use cluster_tests::child::Limited;
 use cluster_tests::cluster::{Builder, Certificates, Cluster};
 use cluster_tests::proxy::Proxy;
-use packmaster::security::{DAY, PemFilePaths, Role};
+use packmaster_server::security::{DAY, PemFilePaths, Role};
 
 use crate::operation::advice::line;
 

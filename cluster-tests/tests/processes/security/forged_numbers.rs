@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use cluster_tests::client::{Client, Committed, connect_tcp, record};
 use cluster_tests::cluster::{Builder, Cluster};
-use packmaster::proto::control::peer_message::Kind;
-use packmaster::proto::control::{Beat, FenceRequest, Hello, PeerMessage, PeerView, RaftMessage};
+use packmaster_proto::control::peer_message::Kind;
+use packmaster_proto::control::{Beat, FenceRequest, Hello, PeerMessage, PeerView, RaftMessage};
 use prost::Message;
 
 use crate::support::common::frame;

@@ -10,7 +10,7 @@ use cluster_tests::client::{Client, PROTOCOL, record};
 use cluster_tests::clock::monotonic;
 use cluster_tests::cluster::{Builder, Cluster, Node};
 use cluster_tests::load::Load;
-use packmaster::proto::control::{Hello, Lane, PeerMessage};
+use packmaster_proto::control::{Hello, Lane, PeerMessage};
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng as _, SeedableRng};
 

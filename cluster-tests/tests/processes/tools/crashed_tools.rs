@@ -5,10 +5,11 @@ use std::fs;
 use std::sync::Arc;
 
 use anyhow::{Context, ensure};
-use packmaster::shelf;
-use packmaster::storage::mem::MemDisk;
-use packmaster::storage::{CHECK_BLOCK, Disk, DiskFile};
-use packmaster::tools::shelf::{export, import};
+use packmaster_cli::tools::shelf::export;
+use packmaster_cli::tools::shelf::import;
+use packmaster_core::shelf;
+use packmaster_core::storage::mem::MemDisk;
+use packmaster_core::storage::{CHECK_BLOCK, Disk, DiskFile};
 use packmaster_sim::crash::content::{DataFileFixture, LARGE, plain_file, put, read, record};
 use packmaster_sim::crash::{Operation, assertions};
 use tempfile::TempDir;
@@ -61,7 +62,8 @@ fn imported() -> Arc<Tool> {
     fs::write(&source, bytes).expect("write a file");
     Arc::new(move |disk| {
         let source = dir.path().join(source.file_name().context("the source has a name")?);
-        import::write(source.to_str().context("a path in UTF-8")?, disk, SITE).map(|_| ())
+        import::import_into_plain_file(source.to_str().context("a path in UTF-8")?, disk, SITE)
+            .map(|_| ())
     })
 }
 

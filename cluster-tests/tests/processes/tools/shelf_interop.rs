@@ -12,10 +12,11 @@ use bytes::Bytes;
 use cluster_tests::child::Limited;
 use cluster_tests::ports::Ports;
 use cluster_tests::stock::Server;
-use packmaster::disk::posix::PosixDisk;
-use packmaster::pack::{BuildBaseJob, FinishedBase, Job, JobOutcome};
-use packmaster::shelf::{self, Shelf, ShelfError, TransactionKind, TxMeta};
-use packmaster::types::{CommitId, Epoch, Generation, Oid, Seq};
+use packmaster_core::pack::{BuildBaseJob, FinishedBase, Job, JobOutcome};
+use packmaster_core::shelf;
+use packmaster_core::shelf::{Shelf, ShelfError, TransactionKind, TxMeta};
+use packmaster_core::types::{CommitId, Epoch, Generation, Oid, Seq};
+use packmaster_server::disk::posix::PosixDisk;
 use tempfile::TempDir;
 
 /// Bytes of a seal: its transaction's length and its chain record.

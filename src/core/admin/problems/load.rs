@@ -104,7 +104,7 @@ pub(super) fn find_slow_disks(facts: &Facts<'_>) -> Vec<Finding> {
 
 pub(super) fn find_slow_master(facts: &Facts<'_>) -> Vec<Finding> {
     let view = facts.view;
-    let Some(master) = view.open_master() else { return Vec::new() };
+    let Some(master) = view.serving_master() else { return Vec::new() };
     let Some(beat) = view.fresh_beat(master).filter(|beat| beat.commits_wait_for_disk) else {
         return Vec::new();
     };

@@ -172,12 +172,6 @@ impl Shelf {
         }
     }
 
-    /// The released name of `add_prefetched`.
-    #[doc(hidden)]
-    pub fn give(&self, prefetched: UncachedReadResult) {
-        self.add_prefetched(prefetched);
-    }
-
     /// `true` begins a step, `false` ends it. In a step, loads may use data that was read earlier in it.
     pub fn keep_reads(&self, keep: bool) {
         self.step_read_cache.reset_and_set_enabled(keep);

@@ -42,12 +42,6 @@ impl ClientNames {
         lock(&self.0).get(&conn).cloned()
     }
 
-    /// The released name of `add_to_top_reply`.
-    #[doc(hidden)]
-    pub fn complete(&self, reply: AdminReply) -> AdminReply {
-        self.add_to_top_reply(reply)
-    }
-
     /// Adds the clients' names to a reply for `ctl top`. A refusal is returned unchanged.
     pub fn add_to_top_reply(&self, reply: AdminReply) -> AdminReply {
         let Ok(mut top) = serde_json::from_slice::<ActivityWithTurns>(&reply.json) else {

@@ -79,20 +79,10 @@ impl LimitHitCounters {
             "limit" => format!("limits.{key}"), "whom" => whom, "why" => why, "lines_left_out" => left_out);
     }
 
-    #[doc(hidden)]
-    pub fn bit(&self, key: &'static str, whom: &str, why: &str) {
-        self.record_exceeded(key, whom, why)
-    }
-
     /// For each limit: its key, its value, and how often it was exceeded.
     pub fn values_and_hit_counts(&self) -> Vec<(&'static str, f64, u64)> {
         let hits = |limit: &LimitHitCounter| limit.exceeded_count.load(Ordering::Relaxed);
         self.by_key.iter().map(|(key, limit)| (*key, limit.limit_value, hits(limit))).collect()
-    }
-
-    #[doc(hidden)]
-    pub fn told(&self) -> Vec<(&'static str, f64, u64)> {
-        self.values_and_hit_counts()
     }
 }
 

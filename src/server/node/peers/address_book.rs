@@ -115,11 +115,6 @@ impl AddressBook {
         all.members.iter().map(describe).collect()
     }
 
-    #[doc(hidden)]
-    pub fn told(&self) -> Vec<control::Member> {
-        self.members_for_hello()
-    }
-
     /// Returns when this node no longer accepts connections from the node `id`.
     pub async fn until_unlisted(&self, id: NodeId) {
         let is_unlisted =

@@ -198,11 +198,6 @@ impl Links {
         self.inbound_notifier.clone()
     }
 
-    #[doc(hidden)]
-    pub fn bells(&self) -> InboundPeerNotifier {
-        self.inbound_notifier()
-    }
-
     /// Follows a change of the members: opens links to new or moved members, and closes those to former members.
     pub fn connect(&mut self, book: &AddressBook) {
         let members = book.members();

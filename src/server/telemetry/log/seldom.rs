@@ -29,9 +29,4 @@ impl LogThrottle {
         last.last_line_time = Some(Instant::now());
         Some(std::mem::take(&mut last.skipped_count))
     }
-
-    #[doc(hidden)]
-    pub fn line(&self) -> Option<u64> {
-        self.admit_line()
-    }
 }
