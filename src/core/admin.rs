@@ -28,12 +28,12 @@ use time::format_description::well_known::Rfc3339;
 
 /// The answer to `status`, with its JSON.
 pub fn status_reply(id: u64, view: &view::ClusterView) -> AdminReply {
-    report_reply(id, status::report(view))
+    reply_with_status(id, status::status(view))
 }
 
-pub(crate) fn report_reply(id: u64, report: model::StatusReport) -> AdminReply {
-    let json = serde_json::to_vec(&report).expect("a status is always representable");
-    done_reply(id, report.status.summary, json)
+pub(crate) fn reply_with_status(id: u64, status: model::Status) -> AdminReply {
+    let json = serde_json::to_vec(&status).expect("a status is always representable");
+    done_reply(id, status.summary, json)
 }
 
 /// The answer to `history`, with its JSON; a refusal if decision `number` is no longer kept.

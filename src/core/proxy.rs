@@ -51,9 +51,7 @@ use self::loads::PendingLoads;
 use self::local_reads::StalenessTracker;
 pub use self::nodes::KnownVoters;
 use self::nodes::NodeSelector;
-pub use self::status::{
-    CacheStatus, FullStatus, NO_MAJORITY, NodeStatus, Status, StatusWithSnapshots, SyncStatus,
-};
+pub use self::status::{CacheStatus, NO_MAJORITY, NodeStatus, Status, SyncStatus};
 use crate::admin::data_reply;
 use crate::delays::{LOAD_AGAIN_MS, PING_EVERY_MS, RetryTimer, STOP_PATIENCE_MS};
 use crate::durus::{CloseReason, Limits, RequestToMaster, SessionAction, Sessions};
@@ -285,7 +283,7 @@ impl Proxy {
     }
 
     /// Handles one input, and ignores those that are only for nodes. Every request of an administrator is answered with
-    /// the [`FullStatus`], and the counts of lost snapshots.
+    /// the [`Status`].
     pub fn step(&mut self, now: Now, input: Input, out: &mut Vec<Action>) {
         if self.lifecycle == ProxyLifecycle::Ended {
             return;
@@ -317,14 +315,7 @@ impl Proxy {
                 self.enrollment.sessions.set_client_name(ConnId(client.connection), Some(name));
             }
             Input::Admin { request, message } => {
-                let lost_snapshots = self.enrollment.sessions.lost_snapshots();
-                let refuses_rollback = self.nodes.reaches_only_former_voters(now);
-                let status = StatusWithSnapshots {
-                    full: self.full_status(),
-                    lost_snapshots,
-                    refuses_rollback,
-                };
-                let reply = data_reply(message.id, &status);
+                let reply = data_reply(message.id, &self.status());
                 self.actions.push(Action::AdminReply { request, reply });
             }
             Input::Hold(on) => self.hold_or_release_input(on),

@@ -52,70 +52,49 @@ pub struct Status {
     /// `majority`, `all` or `local`.
     pub durability: String,
     /// How that setting affects commits at present.
-    #[serde(default)]
     pub durability_now: DurabilityStatus,
     /// No automatic elections until `ctl resume`.
     pub paused: bool,
     /// Pauses, drained nodes and the scheduled promote.
-    #[serde(default)]
     pub maintenance: super::status::maintenance::MaintenanceStatus,
     /// `null` unless a pack is in progress.
     pub pack: Option<PackStatus>,
     /// Who asked for a pack that an election cancelled and that starts again automatically.
     pub pack_again: Option<String>,
     /// The last promote that the Raft leader was asked for, while its target catches up or after it was cancelled.
-    #[serde(default)]
     pub promote: Option<PromoteStatus>,
     /// What an election would decide now.
     pub if_master_died: IfMasterDied,
     /// Older generations that are kept only because a member is behind; `null` if there are none.
-    #[serde(default)]
     pub held_back: Option<RetainedFiles>,
     /// All members, also those that do not answer. But see [`Status::knows_members`].
     pub nodes: Vec<NodeStatus>,
     /// Processes of `packmaster proxy`. They do not affect the verdict.
-    #[serde(default)]
     pub proxies: super::status::proxies::ProxiesStatus,
     /// Suggested commands, the most urgent first.
     pub next: Vec<String>,
     /// The node that answered.
     pub answered_by: String,
     /// Whether the answering node is cut off.
-    #[serde(default)]
     pub readiness: super::status::readiness::ReadinessInputs,
     /// How far the newest election has come.
     pub phase: ElectionPhaseStatus,
     /// Number of decisions ever made, which is the number of the newest one in the history.
     pub decisions: u64,
     /// 32 random hex digits that no other cluster has; `null` before the first election. A rescue changes it.
-    #[serde(default)]
     pub cluster_id: Option<String>,
     /// Pairs of voters that both answer, and of which one does not hear the other or gets no data from it.
-    #[serde(default)]
     pub broken_links: Vec<[String; 2]>,
     /// The highest level of commands that the cluster has used. A version that does not know it cannot run here.
-    #[serde(default)]
     pub command_level: u32,
     /// The cluster's own CA; `null` unless `packmaster serve` has created the cluster.
-    #[serde(default)]
     pub authority: Option<super::status::authority::AuthorityStatus>,
     /// What would be left if all hosts were lost.
-    #[serde(default)]
     pub backups: super::status::backups::Backups,
     /// The state that the pack in progress restores; `null` if no restore is in progress.
-    #[serde(default)]
     pub restoring: Option<String>,
     /// Everything that is wrong, the most severe first.
-    #[serde(default)]
     pub problems: Vec<super::problems::Problem>,
-}
-
-/// The whole JSON of a status. Programs build a [`Status`] with a literal, so later fields are here.
-#[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct StatusReport {
-    /// The fields of 0.5.0.
-    #[serde(flatten)]
-    pub status: Status,
     /// The reason for the verdict, for use below a headline that gives the verdict and says whether data is safe.
     pub explanation: String,
     /// The entries of `next`, in their parts.
@@ -128,37 +107,10 @@ pub struct StatusReport {
     pub claims: Claims,
     /// The reasons for `claims`.
     pub grounds: Grounds,
-    /// How long each member that keeps data needs to catch up. Empty if a release before 0.9.0 has answered.
+    /// How long each member that keeps data needs to catch up.
     pub catch_up: Vec<super::status::catch_up::CatchUpStatus>,
-    /// Why the pack in progress, or the next one that is due, waits. For people; `null` if nothing waits, or if the
-    /// Raft leader is of a release before 0.9.0.
+    /// Why the pack in progress, or the next one that is due, waits. For people; `null` if nothing waits.
     pub pack_waits: Option<String>,
-}
-
-impl StatusReport {
-    /// Completes a status from the JSON of which it was read.
-    pub fn new(status: Status, json: &serde_json::Value) -> StatusReport {
-        let proxy_versions = Vec::deserialize(&json["proxy_versions"]).unwrap_or_default();
-        let database_empty = json["database_empty"] == true;
-        let sent = Claims::deserialize(&json["claims"])
-            .ok()
-            .zip(Grounds::deserialize(&json["grounds"]).ok());
-        let (claims, grounds) = sent.unwrap_or_else(|| claims::of_older_node(&status));
-        match (String::deserialize(&json["explanation"]), Vec::deserialize(&json["steps"])) {
-            (Ok(explanation), Ok(steps)) => StatusReport {
-                status,
-                explanation,
-                steps,
-                proxy_versions,
-                database_empty,
-                claims,
-                grounds,
-                catch_up: Vec::deserialize(&json["catch_up"]).unwrap_or_default(),
-                pack_waits: json["pack_waits"].as_str().map(str::to_owned),
-            },
-            _ => sentences::report_of_older_node(&status),
-        }
-    }
 }
 
 impl Status {

@@ -193,7 +193,6 @@ const fn problem_kind(
 
 /// What the function of a kind looks at.
 struct Facts<'a> {
-    /// Empty if `ctl` examines the status of an older node.
     view: &'a ClusterView,
     /// Complete, except for `problems` and `next`.
     status: &'a Status,
@@ -271,13 +270,8 @@ impl Finding {
 }
 
 /// Fills in `problems` and `next`, and completes `summary`. Returns the steps of `next`.
-pub(super) fn add_problems_to_status(
-    status: &mut Status,
-    view: &ClusterView,
-    claims: Claims,
-    grounds: &Grounds,
-    advice: &[Advice],
-) -> Vec<NextStep> {
+pub(super) fn add_problems_to_status(status: &mut Status, view: &ClusterView, advice: &[Advice]) {
+    let (claims, grounds) = (status.claims, &status.grounds.clone());
     let facts = Facts { view, status, claims, grounds, advice };
     let mut findings = Vec::new();
     for severity in [Critical, Warning, Info] {
@@ -335,7 +329,7 @@ pub(super) fn add_problems_to_status(
         steps.sort_by_key(|step| !remedies.contains(step));
     }
     status.next = steps.iter().map(NextStep::shell_line).collect();
-    steps
+    status.steps = steps;
 }
 
 impl Status {
@@ -376,21 +370,5 @@ impl Status {
     /// Whether an operator is needed although the verdict is healthy.
     pub fn needs_attention(&self) -> bool {
         self.verdict == Verdict::Healthy && self.urgent_problems().next().is_some()
-    }
-
-    /// For the status of a node before 0.5.0, which has no list: adds the problems that its other fields show.
-    pub fn derive_problems_for_old_node(&mut self) {
-        let summary = self.summary.clone();
-        let given = std::mem::take(&mut self.next);
-        add_problems_to_status(
-            self,
-            &ClusterView::default(),
-            Claims::default(),
-            &Grounds::default(),
-            &[],
-        );
-        self.next.retain(|line| !given.contains(line));
-        self.next.splice(..0, given);
-        self.summary = summary;
     }
 }

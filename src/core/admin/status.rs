@@ -30,7 +30,7 @@ use super::model::{
     Addresses, CorruptionStatus, DamageExaminationStatus, DiskStatus, ElectionPhaseStatus,
     GenerationStatus, LastRebase, MissingFilesStatus, NEW_DISK_STATE, NodeAnomalyStatus,
     NodePackProgress, NodeStatus, PackStatus, PromoteStatus, RebaseMethodStatus, RebaseStatus,
-    RunningRebaseStatus, ScrubStatus, Status, StatusReport, SupportedVersions, UnrepairedBlocks,
+    RunningRebaseStatus, ScrubStatus, Status, SupportedVersions, UnrepairedBlocks,
     VerifiedPosition,
 };
 use super::view::ClusterView;
@@ -46,25 +46,21 @@ use crate::types::{Generation, NodeId};
 /// Version of the JSON's layout.
 const STATUS_JSON_VERSION: u32 = 1;
 
-/// The status without the fields that [`report`] adds.
+/// The status, computed from `view` alone.
 pub fn status(view: &ClusterView) -> Status {
-    report(view).status
-}
-
-/// The whole status, computed from `view` alone.
-pub fn report(view: &ClusterView) -> StatusReport {
-    let mut report = report_with_configured_members(view);
-    if report.grounds.exclusion.is_some() && !report.status.knows_members() {
-        report.status.nodes.retain(|node| exclusion::has_heard_of(view, NodeId(node.id)));
+    let mut status = status_with_configured_members(view);
+    if status.grounds.exclusion.is_some() && !status.knows_members() {
+        status.nodes.retain(|node| exclusion::has_heard_of(view, NodeId(node.id)));
     }
-    report
+    status
 }
 
 /// In this status, a node without a Raft log also lists the members that it knows only from its configuration.
-pub(crate) fn report_with_configured_members(view: &ClusterView) -> StatusReport {
+pub(crate) fn status_with_configured_members(view: &ClusterView) -> Status {
     let state = &view.state;
     let link_names = |ends: [NodeId; 2]| ends.map(|id| view.name(id));
     let restore = state.restores.as_ref().and_then(|restores| restores.running.as_ref());
+    let master_beat = view.serving_master().and_then(|master| view.fresh_beat(master));
     let mut status = Status {
         version: STATUS_JSON_VERSION,
         cluster: view.cluster.clone(),
@@ -98,28 +94,23 @@ pub(crate) fn report_with_configured_members(view: &ClusterView) -> StatusReport
         backups: backups::backup_status(view),
         restoring: restore.and_then(|restore| Some(restore.source.as_ref()?.what.clone())),
         problems: Vec::new(),
-    };
-    let (claims, grounds) = claims::assess(view, &status);
-    let summary = Summary { view, status: &status, claims, grounds: &grounds };
-    let explanation = summary.line(Place::BelowHeadline);
-    status.summary = summary.line(Place::Alone);
-    let advice = advice::advice(view, &status);
-    let steps = problems::add_problems_to_status(&mut status, view, claims, &grounds, &advice);
-    let proxy_versions = proxies::proxy_versions(view);
-    let master_beat = view.serving_master().and_then(|master| view.fresh_beat(master));
-    let database_empty = master_beat.is_some_and(|beat| beat.blank);
-    let catch_up = catch_up::catch_up_status(view);
-    StatusReport {
-        status,
-        explanation,
-        steps,
-        proxy_versions,
-        database_empty,
-        claims,
-        grounds,
-        catch_up,
+        explanation: String::new(),
+        steps: Vec::new(),
+        proxy_versions: proxies::proxy_versions(view),
+        database_empty: master_beat.is_some_and(|beat| beat.blank),
+        claims: Default::default(),
+        grounds: Default::default(),
+        catch_up: catch_up::catch_up_status(view),
         pack_waits: view.leaders_report().and_then(|report| non_empty(&report.pack_waits)),
-    }
+    };
+    (status.claims, status.grounds) = claims::assess(view, &status);
+    let summary =
+        Summary { view, status: &status, claims: status.claims, grounds: &status.grounds };
+    (status.summary, status.explanation) =
+        (summary.line(Place::Alone), summary.line(Place::BelowHeadline));
+    let advice = advice::advice(view, &status);
+    problems::add_problems_to_status(&mut status, view, &advice);
+    status
 }
 
 fn promote_status(view: &ClusterView) -> Option<PromoteStatus> {
@@ -202,7 +193,6 @@ fn node_status(view: &ClusterView, member: &Member) -> NodeStatus {
         in_step: view.in_step(id),
         written_seq: beat.written_seq,
         priority: member.priority,
-        suspect: quarantined.clone(),
         quarantined,
         failing: non_empty(&beat.failing),
         stopped: view.why_stopped(id).map(str::to_owned),
@@ -351,7 +341,6 @@ fn rebase_status(report: &Rebases) -> RebaseStatus {
     };
     let last = LastRebase {
         method: rebase_method_name(report.last()).to_owned(),
-        rung: rebase_method_name(report.last()).to_owned(),
         generation: report.last_generation,
         wire_bytes: report.last_bytes,
         seconds: report.last_ms as f64 / 1000.0,
@@ -373,7 +362,6 @@ fn running_rebase_status(now: &RebaseProgress) -> RunningRebaseStatus {
     let share = |total: u64| now.done_bytes.min(total) as f64 / total as f64;
     RunningRebaseStatus {
         method: rebase_method_name(now.method()).to_owned(),
-        rung: rebase_method_name(now.method()).to_owned(),
         generation: now.generation,
         doing: now.doing.clone(),
         bytes: now.done_bytes,

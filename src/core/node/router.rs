@@ -307,9 +307,9 @@ impl Core {
     }
 
     /// The status as of the last step. The simulator reads it without disturbing the node.
-    pub fn status(&self) -> crate::admin::model::StatusReport {
+    pub fn status(&self) -> crate::admin::model::Status {
         let view = admin::cluster_view(&heartbeat_for_own_status(self), &self.cx);
-        crate::admin::status::report(&view)
+        crate::admin::status::status(&view)
     }
 
     /// For the simulator: the clients that this node keeps waiting.

@@ -27,7 +27,6 @@ pub struct Status {
     /// The proxy was asked to stop, and accepts no more clients.
     pub draining: bool,
     /// The proxy reaches only nodes of another cluster, and disconnects all clients.
-    #[serde(default)]
     pub other_cluster: bool,
     /// Number of sessions.
     pub clients: u64,
@@ -39,25 +38,8 @@ pub struct Status {
     pub cache: CacheStatus,
     /// The configured nodes in their order, then the learned ones.
     pub nodes: Vec<NodeStatus>,
-}
-
-/// The [`Status`], and how the proxy answers syncs.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct FullStatus {
-    /// The basic status, whose fields are at the top level of the JSON.
-    #[serde(flatten)]
-    pub status: Status,
-    /// How syncs were answered. A proxy of 0.3.0 does not report this.
-    #[serde(default)]
+    /// How syncs were answered.
     pub syncs: SyncStatus,
-}
-
-/// All that the core says of a proxy.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct StatusWithSnapshots {
-    /// Its fields are at the top level of the JSON.
-    #[serde(flatten)]
-    pub full: FullStatus,
     /// Conflicts in spite of `snapshot_reads`, since the process began or the cluster forgot the proxy.
     pub lost_snapshots: LostSnapshots,
     /// The only master that the proxy reaches has older voters than the proxy has served.
@@ -70,7 +52,6 @@ pub struct SyncStatus {
     /// The key `max_staleness`; `null` if every sync is confirmed.
     pub max_staleness_us: Option<u64>,
     /// The key `snapshot_reads`; `null` if a load of a changed object is a conflict.
-    #[serde(default)]
     #[serde(rename = "snapshot_reads_ms")]
     pub snapshot_age_ms_max: Option<u64>,
     /// Syncs that were answered without asking the cluster.
@@ -102,7 +83,6 @@ pub struct NodeStatus {
     /// Its peer address.
     pub address: String,
     /// The node is not in the proxy's configured list: the cluster has named it.
-    #[serde(default)]
     pub learned: bool,
     /// The node's name; `null` if it has never answered.
     pub name: Option<String>,
@@ -136,16 +116,14 @@ impl NodeStatus {
 }
 
 impl Proxy {
-    /// The status with the statistics of syncs, as of the last step.
-    pub fn full_status(&self) -> FullStatus {
-        let syncs = SyncStatus {
+    fn sync_status(&self) -> SyncStatus {
+        SyncStatus {
             max_staleness_us: self.staleness_tracker.max_staleness_us(),
             snapshot_age_ms_max: self.snapshot_age_limit_ms,
             local: self.enrollment.sessions.local_sync_count(),
             direct: self.sync_confirmer.completed_round_count,
             forwarded: self.forwarded_sync_count,
-        };
-        FullStatus { status: self.status(), syncs }
+        }
     }
 
     /// Why the proxy's clients would have to wait at present; `None` if it can serve them.
@@ -183,6 +161,9 @@ impl Proxy {
             node_changes: self.nodes.node_switch_count,
             cache: self.cache.status(),
             nodes: self.nodes.node_statuses(self.now),
+            syncs: self.sync_status(),
+            lost_snapshots: own.sessions.lost_snapshots(),
+            refuses_rollback: self.nodes.reaches_only_former_voters(self.now),
         }
     }
 }

@@ -14,8 +14,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse;
 use axum::routing::get;
 use packmaster_core::admin::render::shell::printable;
-use packmaster_core::durus::LostSnapshots;
-use packmaster_core::proxy::{FullStatus, Status, StatusWithSnapshots, SyncStatus};
+use packmaster_core::proxy::Status;
 use packmaster_core::types::BootId;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminRequest, Promote};
@@ -54,12 +53,6 @@ pub struct ProxyStatusReport {
     pub certificate_days_left: Option<i64>,
     #[serde(flatten)]
     pub status: Status,
-    #[serde(default)]
-    pub syncs: SyncStatus,
-    #[serde(default)]
-    pub lost_snapshots: LostSnapshots,
-    #[serde(default)]
-    pub refuses_rollback: bool,
 }
 
 /// To a proxy, a promote that accepts a loss means: follow the master that has former voters.
@@ -90,11 +83,8 @@ impl ProxyStatusServer {
     /// Fails if the core does not answer.
     async fn report(&self) -> Result<ProxyStatusReport, StatusCode> {
         let reply = self.admin_gateway.ask(Default::default()).await;
-        let StatusWithSnapshots {
-            full: FullStatus { mut status, syncs },
-            lost_snapshots,
-            refuses_rollback,
-        } = serde_json::from_slice(&reply.json).map_err(|_| StatusCode::SERVICE_UNAVAILABLE)?;
+        let mut status: Status =
+            serde_json::from_slice(&reply.json).map_err(|_| StatusCode::SERVICE_UNAVAILABLE)?;
         for node in &mut status.nodes {
             node.error = self.dialer.lock_link_errors().get(&node.address).map(ToString::to_string);
         }
@@ -104,9 +94,6 @@ impl ProxyStatusServer {
             listeners: self.listener_names.clone(),
             certificate_days_left: self.dialer.tls_credentials().map(|keys| keys.days_left()),
             status,
-            syncs,
-            lost_snapshots,
-            refuses_rollback,
         })
     }
 
@@ -207,8 +194,8 @@ async fn serve_status_page(
 async fn serve_metrics_page(
     State(monitor): State<Arc<ProxyStatusServer>>,
 ) -> Result<impl IntoResponse, StatusCode> {
-    let ProxyStatusReport { status, certificate_days_left, syncs, lost_snapshots, .. } =
-        monitor.report().await?;
+    let ProxyStatusReport { status, certificate_days_left, .. } = monitor.report().await?;
+    let Status { syncs, lost_snapshots, .. } = &status;
     let mut out = Exposition::default();
     let usable = status.nodes.iter().filter(|node| node.is_ready()).count();
     crate::metrics! { out;

@@ -109,10 +109,10 @@ fn reload_proxy_and_wait(
 
 pub fn accept_rollback(address: &str) -> ExitCode {
     let (found, mut errors) = find_local_proxies(Some(address));
-    for (ProxyStatusReport { pid, status, refuses_rollback, .. }, mut stream) in found {
+    for (ProxyStatusReport { pid, status, .. }, mut stream) in found {
         if status.ready || status.draining {
             errln!("process {pid} refuses no master: nothing has changed");
-        } else if !refuses_rollback {
+        } else if !status.refuses_rollback {
             errors.push(format!(
                 "process {pid} reaches no outdated master: see `packmaster proxy status`"
             ));
@@ -158,8 +158,8 @@ fn rollback_steps(report: &ProxyStatusReport) -> Vec<NextStep> {
 }
 
 fn format_status_report(report: &ProxyStatusReport) -> String {
-    let ProxyStatusReport { pid, version, listeners, certificate_days_left, status, syncs, .. } =
-        report;
+    let ProxyStatusReport { pid, version, listeners, certificate_days_left, status } = report;
+    let syncs = &status.syncs;
     let followed = status.nodes.iter().find(|node| node.followed);
     let spare = status.nodes.iter().filter(|node| !node.followed && node.is_ready()).count();
     let clients = clients(status.clients);
@@ -171,7 +171,7 @@ fn format_status_report(report: &ProxyStatusReport) -> String {
             "Not ready: the proxy reaches only another cluster, so it disconnects its clients."
                 .to_owned()
         }
-        _ if report.refuses_rollback => {
+        _ if status.refuses_rollback => {
             "Not ready: the only master that the proxy reaches has outdated members, so clients wait. That node seems \
              to run on an old copy of its disk."
                 .to_owned()
@@ -207,7 +207,7 @@ fn format_status_report(report: &ProxyStatusReport) -> String {
         };
         lines.push(format!("next    {}", step.shell_line()));
     }
-    if report.refuses_rollback {
+    if status.refuses_rollback {
         lines.extend(
             rollback_steps(report).iter().map(|step| format!("next    {}", step.shell_line())),
         );
@@ -235,7 +235,7 @@ fn format_status_report(report: &ProxyStatusReport) -> String {
             "reads   see the state in which their transaction began, for {limit} (snapshot_reads)"
         )
     }));
-    let lost = report.lost_snapshots.by_cause().into_iter().filter(|(_, count)| *count > 0);
+    let lost = status.lost_snapshots.by_cause().into_iter().filter(|(_, count)| *count > 0);
     let lost = Vec::from_iter(lost.map(|(cause, count)| format!("{cause} {count}")));
     if !lost.is_empty() {
         lines.push(format!("reads   lost snapshots, by cause: {}", lost.join(", ")));

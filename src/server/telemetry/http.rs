@@ -13,7 +13,7 @@ use axum::extract::{Query, State};
 use axum::http::{StatusCode, header::CONTENT_TYPE};
 use axum::response::{Html, IntoResponse, Response};
 use axum::routing::MethodRouter;
-use packmaster_core::admin::model::{Status, StatusReport};
+use packmaster_core::admin::model::Status;
 use packmaster_core::admin::status::readiness::{
     Judgement, check_is_slave, check_own_health, is_master, is_ready,
 };
@@ -162,7 +162,7 @@ async fn status_json_response(send: impl RequestFn) -> Response {
 }
 
 async fn metrics_page(send: impl RequestFn, monitor: Arc<NodeTelemetryState>) -> Response {
-    match request_report(send).await {
+    match request_status(send).await {
         Ok(status) => {
             let text = monitor.render_metrics(Some(&status));
             ([(CONTENT_TYPE, PROMETHEUS_CONTENT_TYPE)], text).into_response()
@@ -178,7 +178,7 @@ async fn front_page(
 ) -> Response {
     let history = request_json(&send, Verb::History(admin::History::default()));
     let settings = request_json(&send, Verb::ConfigShow(admin::ConfigShow {}));
-    match tokio::try_join!(request_report(&send), history, settings) {
+    match tokio::try_join!(request_status(&send), history, settings) {
         Ok((report, history, settings)) => {
             let samples = super::lock(&monitor.status_samples).samples();
             let wall_us = super::wall_us();
@@ -195,13 +195,6 @@ async fn front_page(
 
 pub(super) async fn request_status(send: impl RequestFn) -> Result<Status> {
     request_json(send, Verb::Status(admin::Status::default())).await
-}
-
-pub(super) async fn request_report(send: impl RequestFn) -> Result<StatusReport> {
-    let json: serde_json::Value =
-        request_json(send, Verb::Status(admin::Status::default())).await?;
-    let status = super::parse_status(json.to_string().as_bytes()).map_err(NoStatus::Unreadable)?;
-    Ok(StatusReport::new(status, &json))
 }
 
 async fn request_json<T: DeserializeOwned>(send: impl RequestFn, verb: Verb) -> Result<T> {

@@ -110,20 +110,6 @@ impl Exposition {
         self.sample(&[], value);
     }
 
-    /// Repeats a metric under its 0.1.0 name, with the label `method` renamed to `rung`. Both names omit the prefix.
-    fn add_deprecated_alias(&mut self, old: &str, present: &str) {
-        let present = format!("packmaster_{present}");
-        let Some(family) = self.0.iter().find(|family| family.name == present) else { return };
-        let mut samples = family.samples.clone();
-        for (key, _) in samples.iter_mut().flat_map(|(labels, _)| labels) {
-            if *key == "method" {
-                *key = "rung";
-            }
-        }
-        let help = format!("Deprecated: use {present}.").into();
-        self.0.push(Family { name: format!("packmaster_{old}"), help, samples });
-    }
-
     /// Prometheus text exposition format 0.0.4.
     pub fn text<'a>(self, measures: impl Into<Option<&'a EventMetrics>>) -> String {
         let mut registry = Registry::default();

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use packmaster_core::admin::done_reply;
-use packmaster_core::admin::model::StatusReport;
+use packmaster_core::admin::model::Status;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminReply, AdminRequest};
 use slog::{Logger, info};
@@ -94,14 +94,14 @@ impl NodeTelemetryState {
                 Some(self.log_state.answer_set_log_level(id, wanted))
             }
             Verb::Metrics(_) => {
-                let text = self.render_metrics(http::request_report(send).await.ok().as_ref());
+                let text = self.render_metrics(http::request_status(send).await.ok().as_ref());
                 Some(AdminReply { data: text.into(), ..done_reply(id, String::new(), Vec::new()) })
             }
             _ => None,
         }
     }
 
-    pub(super) fn render_metrics(&self, status: Option<&StatusReport>) -> String {
+    pub(super) fn render_metrics(&self, status: Option<&Status>) -> String {
         let mut out = Exposition::default();
         if let Some(status) = status {
             metrics::status::add_status_metrics(status, &mut out);

@@ -12,7 +12,7 @@ mod packs;
 use maud::{DOCTYPE, Markup, html};
 use packmaster_core::admin::listings::config::ConfigListing;
 use packmaster_core::admin::listings::history::History;
-use packmaster_core::admin::model::{Certainty, Status, StatusReport, Verdict};
+use packmaster_core::admin::model::{Certainty, Status, Verdict};
 use packmaster_core::admin::render::glance::data_safety_text;
 use packmaster_core::admin::status::proxies::clients;
 use packmaster_core::next_step::NextStep;
@@ -21,7 +21,7 @@ use packmaster_core::replication::quorum::Durability;
 use super::timeline::Sample;
 
 pub struct StatusPageContent {
-    pub report: StatusReport,
+    pub report: Status,
     pub history: History,
     pub settings: ConfigListing,
     pub samples: Vec<Sample>,
@@ -31,7 +31,7 @@ pub struct StatusPageContent {
 
 impl StatusPageContent {
     pub fn html(&self) -> String {
-        let status = &self.report.status;
+        let status = &self.report;
         let events = events::events_in_history(&self.history);
         let title = format!(
             "{}: {} ({})",
@@ -94,21 +94,21 @@ fn render_document(title: &str, content: Markup) -> String {
     document.into_string()
 }
 
-fn verdict_words(report: &StatusReport) -> &'static str {
-    match report.status.verdict {
-        _ if report.grounds.exclusion.is_some() => "This node takes no part",
+fn verdict_words(status: &Status) -> &'static str {
+    match status.verdict {
+        _ if status.grounds.exclusion.is_some() => "This node takes no part",
         Verdict::Healthy => "Healthy",
         Verdict::Degraded => "Degraded",
-        Verdict::Unavailable if report.claims.takes_commits == Certainty::Disproved => {
+        Verdict::Unavailable if status.claims.takes_commits == Certainty::Disproved => {
             "Unavailable"
         }
         Verdict::Unavailable => "Unavailable here",
     }
 }
 
-fn render_verdict(report: &StatusReport) -> Markup {
-    let StatusReport { status, explanation, claims, grounds, .. } = report;
-    let word = verdict_words(report);
+fn render_verdict(status: &Status) -> Markup {
+    let Status { explanation, claims, grounds, .. } = status;
+    let word = verdict_words(status);
     let nobody = if grounds.exclusion.is_some() { "unknown" } else { "none" };
     let fate = &status.if_master_died;
     let successor = match (claims.has_successor, &fate.winner) {

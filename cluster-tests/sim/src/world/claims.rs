@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use packmaster_core::admin::model::Certainty::{Disproved, Proved, Unknown};
+use packmaster_core::admin::model::Status;
 use packmaster_core::admin::model::words::NodeRole;
-use packmaster_core::admin::model::{Status, StatusReport};
 
 use super::World;
 use crate::client_log::Tag;
@@ -71,7 +71,7 @@ pub(super) fn host_of(name: &str) -> usize {
 
 impl World {
     /// The status of a node that runs.
-    pub(super) fn read_status(&self, node: usize) -> Option<StatusReport> {
+    pub(super) fn read_status(&self, node: usize) -> Option<Status> {
         let process = self.hosts[node].process.as_ref().filter(|_| self.is_awake(node))?;
         Some(process.core.status())
     }
@@ -94,7 +94,7 @@ impl World {
                     "violated StatusIsTrue: {claim} is wrong at n{}: {:?}: {};{}",
                     node + 1,
                     report.claims,
-                    report.status.summary,
+                    report.summary,
                     self.ledger.describe()
                 );
                 self.claims.false_since_us.insert((node, claim), since_us);
@@ -108,8 +108,8 @@ impl World {
         self.claims.next_reading_us = self.now + pause_us;
     }
 
-    fn false_claims(&self, node: usize, report: &StatusReport) -> Vec<&'static str> {
-        let StatusReport { status, claims, .. } = report;
+    fn false_claims(&self, node: usize, status: &Status) -> Vec<&'static str> {
+        let Status { claims, .. } = status;
         let listed = BTreeSet::from_iter(status.nodes.iter().map(|row| row.id as usize - 1));
         let knows_members = listed == self.ledger.members().all;
         let is_committing =

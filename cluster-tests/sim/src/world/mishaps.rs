@@ -114,7 +114,7 @@ impl World {
     fn try_promised_failover(&mut self, master: usize, members: &[usize]) {
         self.until(self.now + NOTICED_US, |_| false);
         let Some(report) = self.read_status(master) else { return };
-        let status = &report.status;
+        let status = &report;
         let winner = status.if_master_died.winner.as_deref().map(host_of);
         if report.claims.survives_failure != Certainty::Proved
             || status.master != Some(name(master))

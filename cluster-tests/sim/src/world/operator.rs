@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use packmaster_core::admin::model::{StatusReport, Verdict};
+use packmaster_core::admin::model::{Status, Verdict};
 use packmaster_core::next_step::NextStep;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{ConfigSet, Drain, RemoveMember, ReplaceDisk, SetPause};
@@ -43,8 +43,7 @@ enum Act {
     Decide,
 }
 
-fn is_all_well(report: &StatusReport) -> bool {
-    let status = &report.status;
+fn is_all_well(status: &Status) -> bool {
     status.verdict == Verdict::Healthy
         && status.nodes.iter().all(|row| row.has_its_role())
         && status.maintenance.drained.is_empty()
@@ -85,8 +84,7 @@ impl World {
                 self.check_commit_through(asked);
                 return OperatorResult::Healthy;
             }
-            let said =
-                format!("n{} says: {} {:?}", asked + 1, report.status.summary, report.status.next);
+            let said = format!("n{} says: {} {:?}", asked + 1, report.summary, report.next);
             assert!(
                 idle_looks < LOOKS_WITHOUT_STEP_MAX,
                 "violated AdviceHeals: the advice leads nowhere; {said}"
@@ -148,19 +146,18 @@ impl World {
     }
 
     /// A node that takes no part must name a node to ask, at least if it hears a master that serves.
-    fn check_excluded_node_refers(&self, report: &StatusReport) {
-        let hears = |master| {
-            report.status.nodes.iter().any(|row| row.answering && host_of(&row.name) == master)
-        };
-        if report.grounds.exclusion.is_some()
+    fn check_excluded_node_refers(&self, status: &Status) {
+        let hears =
+            |master| status.nodes.iter().any(|row| row.answering && host_of(&row.name) == master);
+        if status.grounds.exclusion.is_some()
             && self.serving_master().is_some_and(|(master, _)| hears(master))
         {
             assert!(
-                self.possible_acts(report)
+                self.possible_acts(status)
                     .iter()
                     .any(|(act, _)| matches!(act, Act::ReadStatusOf(_))),
                 "violated AdviceHeals: no node to ask is named: {}",
-                report.status.summary
+                status.summary
             );
         }
     }
@@ -178,8 +175,8 @@ impl World {
     }
 
     /// The advice that the operator can follow, in its order, each with the host that it names.
-    fn possible_acts(&self, report: &StatusReport) -> Vec<(Act, Option<usize>)> {
-        report
+    fn possible_acts(&self, status: &Status) -> Vec<(Act, Option<usize>)> {
+        status
             .steps
             .iter()
             .filter_map(|step| Some((self.interpret(step)?, named_host(step))))
@@ -294,7 +291,7 @@ impl World {
         let has_returned = |world: &World| {
             let Some(report) = world.read_status(asked) else { return world.hosts[asked].refused };
             let is_removed =
-                |node: usize| report.status.nodes.iter().all(|row| host_of(&row.name) != node);
+                |node: usize| report.nodes.iter().all(|row| host_of(&row.name) != node);
             is_all_well(&report)
                 || matches!(act, Act::Start(node) if is_removed(*node))
                 || world
@@ -307,7 +304,7 @@ impl World {
             "violated AdviceHeals: after a restart of n{}, n{} no longer advises {act:?}, but {:?}",
             node + 1,
             asked + 1,
-            self.read_status(asked).map(|report| (report.status.summary, report.status.next))
+            self.read_status(asked).map(|report| (report.summary, report.next))
         );
     }
 
@@ -319,10 +316,10 @@ impl World {
     }
 
     /// The node that takes commits as master, and its status. The disks and links must agree.
-    pub(super) fn serving_master(&self) -> Option<(usize, StatusReport)> {
+    pub(super) fn serving_master(&self) -> Option<(usize, Status)> {
         let mut reports =
             (0..self.hosts.len()).filter_map(|node| Some((node, self.read_status(node)?)));
-        reports.find(|(node, StatusReport { status, .. })| {
+        reports.find(|(node, status)| {
             self.may_commit(*node, status.epoch)
                 && status.verdict != Verdict::Unavailable
                 && status.master.as_ref() == Some(&status.answered_by)

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use packmaster_core::durus::waits::Wait;
 use packmaster_core::durus::{CloseReason, Limits};
 use packmaster_core::node::{Action, Input};
-use packmaster_core::proxy::{FullStatus, KnownVoters, Proxy, Setup};
+use packmaster_core::proxy::{KnownVoters, Proxy, Setup};
 use packmaster_core::types::{BootId, ConnId, LinkId, Now};
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{Pack, PackVerb};
@@ -275,7 +275,8 @@ impl World {
     pub(super) fn proxy_dies(&mut self, proxy: usize) {
         let Some(process) = self.proxies.all[proxy].take() else { return };
         self.trace.line(format_args!("p{proxy} ends"));
-        let FullStatus { status, syncs } = process.core.full_status();
+        let status = process.core.status();
+        let syncs = &status.syncs;
         World::add(&mut self.sometimes, "load from a proxy's cache", status.cache.hits);
         World::add(&mut self.sometimes, "proxy's sync answered locally", syncs.local);
         World::add(&mut self.sometimes, "proxy's sync confirmed directly", syncs.direct);

@@ -133,7 +133,10 @@ fn surface(program: &Path) -> BTreeSet<String> {
             page(node.http, path).lines().next().unwrap()
         ));
     }
-    for line in metrics.lines() {
+    let deprecated = metrics.lines().filter_map(|line| line.split_once(" Deprecated: "));
+    let deprecated = Vec::from_iter(deprecated.map(|(help, _)| help.trim_prefix("# HELP ")));
+    let is_promised = |line: &&str| !line.split([' ', '{']).any(|word| deprecated.contains(&word));
+    for line in metrics.lines().filter(is_promised) {
         lines.extend(line.strip_prefix("# TYPE ").map(|metric| format!("metric {metric}")));
         if let Some((name, labels)) = line.split_once('{').filter(|_| !line.starts_with('#')) {
             lines.extend(
@@ -151,7 +154,9 @@ fn surface(program: &Path) -> BTreeSet<String> {
 #[ignore = "the long run"]
 fn long_run_all_that_scripts_of_the_previous_release_use_is_there() {
     let Some(old) = release(PREVIOUS) else { return print(SKIPPED) };
-    let (old, new) = (surface(&old), surface(&packmaster()));
+    let (mut old, new) = (surface(&old), surface(&packmaster()));
+    // The previous release has announced the end of these, and the changelog names them.
+    old.retain(|line| !line.contains(".suspect") && !line.contains(".rung"));
     assert!(old.len() > 800, "{}", old.len());
     assert_eq!(Vec::from_iter(old.difference(&new)), [""; 0]);
 

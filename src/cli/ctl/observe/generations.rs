@@ -1,6 +1,6 @@
 //! `ctl generations`: which generations each node has on its disk, and why.
 
-use packmaster_core::admin::listings::new_files::GenerationReport;
+use packmaster_core::admin::listings::generations::GenerationListing;
 use packmaster_core::admin::render;
 use packmaster_proto::admin;
 use packmaster_proto::admin::admin_request::Verb;
@@ -15,9 +15,9 @@ generations, and this command lists those.
 Example: packmaster ctl generations";
 
 pub(in crate::ctl) fn run(client: &Client) -> Result<CtlOutput, Failure> {
-    let report: GenerationReport = client.read(Verb::Generations(admin::Generations {}))?;
-    let mut text = render::render_generations(&report.listing).trim_end().to_owned();
-    text.extend(report.new_files.iter().map(|file| format!("\n{}", file.text())));
-    let json = serde_json::to_value(&report).expect("generations are always representable");
+    let listing: GenerationListing = client.read(Verb::Generations(admin::Generations {}))?;
+    let mut text = render::render_generations(&listing).trim_end().to_owned();
+    text.extend(listing.new_files.iter().map(|file| format!("\n{}", file.text())));
+    let json = serde_json::to_value(&listing).expect("generations are always representable");
     Ok(CtlOutput { text, json, exit_code: 0 })
 }

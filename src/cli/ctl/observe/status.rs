@@ -4,7 +4,7 @@ use std::io::{IsTerminal, Write};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use packmaster_core::admin::model::{Status, StatusReport, Verdict};
+use packmaster_core::admin::model::{Status, Verdict};
 use packmaster_core::admin::render;
 use packmaster_server::config::OutputFormat;
 use packmaster_server::errln;
@@ -89,7 +89,7 @@ pub(in crate::ctl) fn run(
     if args.check {
         let limit = client.timeout().min(CHECK_PATIENCE);
         let (status, json) = fetch_settled_status(client, limit, may_be_handing_over)?;
-        let (exit_code, text) = render::exit_code_and_line(&status.status);
+        let (exit_code, text) = render::exit_code_and_line(&status);
         return Ok(CtlOutput { text, json, exit_code });
     }
     let (status, json) = fetch_status(client)?;
@@ -116,37 +116,33 @@ pub(in crate::ctl) fn fetch_settled_status(
     client: &Client,
     limit: Duration,
     is_settling: fn(&Status) -> bool,
-) -> Result<(StatusReport, serde_json::Value), Failure> {
+) -> Result<(Status, serde_json::Value), Failure> {
     let began = Instant::now();
     loop {
         let (report, json) = fetch_status(client)?;
-        if !is_settling(&report.status) || began.elapsed() >= limit {
+        if !is_settling(&report) || began.elapsed() >= limit {
             return Ok((report, json));
         }
         std::thread::sleep(POLL_INTERVAL);
     }
 }
 
-fn status_text(status: &StatusReport, all: bool) -> String {
+fn status_text(status: &Status, all: bool) -> String {
     if all { render::render_full_status(status) } else { render::short_status(status) }
 }
 
 pub(in crate::ctl) fn fetch_status(
     client: &Client,
-) -> Result<(StatusReport, serde_json::Value), Failure> {
+) -> Result<(Status, serde_json::Value), Failure> {
     let json = client.status_raw()?;
     let mut status = decode_status(&json)?;
-    if json.get("problems").is_none() {
-        status.derive_problems_for_old_node();
-    }
-    let mut report = StatusReport::new(status, &json);
     // Without these options, the advice would reach the cluster of this host, or none.
     let (options, _) = partition_arguments(&["--node", "--nodes", "--config", "--data", "--tls"]);
-    let steps = report.steps.iter_mut().filter(|step| !step.command.contains(" --data "));
+    let steps = status.steps.iter_mut().filter(|step| !step.command.contains(" --data "));
     for step in steps.filter(|step| step.is_for_asked_cluster()) {
         step.command.extend(options.iter().flat_map(|word| [" ", word]));
     }
-    Ok((report, json))
+    Ok((status, json))
 }
 
 /// Repeats the status forever. An unreachable cluster is shown and is no error, since that is when people watch.

@@ -6,8 +6,8 @@ use std::thread;
 use std::time::Duration;
 
 use packmaster_core::admin::listings::top::{
-    ActivityCounts, ActivityWithTurns, AwaitedClient, COUNT_MS_MAX, NodeActivityReport, ROWS_MAX,
-    TopObject, WaitingClient,
+    ActivityCounts, AwaitedClient, COUNT_MS_MAX, NodeActivityReport, ROWS_MAX, TopObject,
+    WaitingClient,
 };
 use packmaster_core::admin::model::NodeStatus;
 use packmaster_core::admin::model::words::NodeRole;
@@ -47,7 +47,7 @@ fn count_ms(text: &str) -> anyhow::Result<u32> {
 
 pub(in crate::ctl) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     let status = client.status()?;
-    let ask = |node: &NodeStatus| -> Result<ActivityWithTurns, Failure> {
+    let ask = |node: &NodeStatus| -> Result<NodeActivityReport, Failure> {
         if !node.answering {
             return Err(refused(&node.state));
         }
@@ -66,11 +66,11 @@ pub(in crate::ctl) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Fai
         let threads: Vec<_> = serving.map(|node| (node, scope.spawn(|| ask(node)))).collect();
         for (node, thread) in threads {
             match thread.join().expect("a request does not panic") {
-                Ok(top) => {
-                    tops.push(top.activity);
-                    awaited.extend(top.awaited_clients);
-                    waiting.extend(top.waiting_clients);
-                    waiting.extend(top.clients_waiting_for_disk);
+                Ok(mut top) => {
+                    awaited.append(&mut top.awaited_clients);
+                    waiting.append(&mut top.waiting_clients);
+                    waiting.append(&mut top.clients_waiting_for_disk);
+                    tops.push(top);
                 }
                 Err(why) => {
                     let why = printable(why.to_string().lines().next().unwrap_or_default());

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use packmaster_core::admin::listings::history::Decision;
-use packmaster_core::admin::model::{Status, StatusReport};
+use packmaster_core::admin::model::Status;
 use packmaster_core::admin::render::glance::recent_latency_ms;
 use ratatui::DefaultTerminal;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEvent, KeyModifiers};
@@ -25,7 +25,7 @@ const LATENCY_SAMPLES_MAX: usize = 600;
 
 /// An event that the loop of the screen handles, other than a key press.
 enum WatchEvent {
-    Status(Box<StatusReport>, Instant),
+    Status(Box<Status>, Instant),
     Decisions(Vec<Decision>),
     Failed(String),
     Terminated,
@@ -41,7 +41,7 @@ enum WatchLowerPane {
 
 #[derive(Default)]
 struct ScreenState {
-    status: Option<StatusReport>,
+    status: Option<Status>,
     status_age_ms: u64,
     last_request_error: Option<String>,
     decisions: Vec<Decision>,
@@ -82,7 +82,7 @@ fn poll_cluster(client: &Client, sender: &SyncSender<WatchEvent>) -> Option<()> 
     let mut known = 0;
     loop {
         let (news, decisions) = match super::status::fetch_status(client) {
-            Ok((status @ StatusReport { status: Status { decisions, .. }, .. }, _)) => {
+            Ok((status @ Status { decisions, .. }, _)) => {
                 (WatchEvent::Status(Box::new(status), Instant::now()), decisions)
             }
             Err(failure) => (WatchEvent::Failed(failure.to_string()), known),
@@ -131,14 +131,13 @@ fn run_screen_loop(mut terminal: DefaultTerminal, news: &Receiver<WatchEvent>) -
 }
 
 impl ScreenState {
-    fn on_status(&mut self, report: StatusReport) {
-        let status = &report.status;
+    fn on_status(&mut self, status: Status) {
         let slowest =
             status.nodes.iter().filter_map(recent_latency_ms).map(|ms| (ms * 1000.0) as u64).max();
         if let Some(newest) = self.peak_us_per_second.front_mut() {
             *newest = slowest.max(*newest);
         }
-        self.status = Some(report);
+        self.status = Some(status);
         self.last_request_error = None;
     }
 

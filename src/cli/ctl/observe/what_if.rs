@@ -12,7 +12,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use anyhow::{Context, ensure};
 use packmaster_core::admin::listings::config::{ConfigListing, Setting};
 use packmaster_core::admin::listings::history::{Decision, History};
-use packmaster_core::admin::model::{Status, StatusReport};
+use packmaster_core::admin::model::Status;
 use packmaster_core::admin::render::milliseconds;
 use packmaster_core::admin::status::catch_up::CatchUpStatus;
 use packmaster_core::control::DecisionKind;
@@ -87,7 +87,8 @@ struct Forecast {
 }
 
 pub(in crate::ctl) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
-    let (StatusReport { status: live, catch_up, .. }, _) = fetch_status(client)?;
+    let (live, _) = fetch_status(client)?;
+    let catch_up = &live.catch_up;
     let names = match &args.event {
         WhatIfScenario::Kill { names } | WhatIfScenario::Cut { names } => &names[..],
         WhatIfScenario::Pack => &[],

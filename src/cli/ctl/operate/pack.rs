@@ -6,7 +6,7 @@ use indicatif::ProgressBar;
 use packmaster_core::admin::model::sentences::{
     parse_pack_step_durations, without_pack_id, without_pack_sizes,
 };
-use packmaster_core::admin::model::{PackStatus, Status, StatusReport, Verdict};
+use packmaster_core::admin::model::{PackStatus, Status, Verdict};
 use packmaster_core::admin::render;
 use packmaster_core::admin::render::{bytes, milliseconds};
 use packmaster_core::control::{AUTOMATIC, DecisionKind, Requester};
@@ -49,12 +49,12 @@ pub(in crate::ctl) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Fai
     }
     let report = fetch_status_after_election(client)?;
     if is_database_empty(client, &report) {
-        return Ok(nothing_to_pack_output(&report.status));
+        return Ok(nothing_to_pack_output(&report));
     }
     if !args.wait {
         return send_pack_request(client, PackVerb::Start);
     }
-    let before = report.status;
+    let before = report;
     let client = &client.with_slow_disk_timeout(&before).outlasting_restart(&before);
     match &before.pack {
         Some(pack) => {
@@ -94,12 +94,12 @@ fn has_automatic_pack(status: &Status) -> bool {
 }
 
 /// A request for a pack outlasts an election, so a status from within that election would not show what gets packed.
-fn fetch_status_after_election(client: &Client) -> Result<StatusReport, Failure> {
+fn fetch_status_after_election(client: &Client) -> Result<Status, Failure> {
     let deadline = Instant::now() + client.timeout().min(ELECTION_RETRY_TIMEOUT);
     loop {
         let (report, _) = fetch_status(client)?;
-        let is_available = report.status.verdict != Verdict::Unavailable;
-        if is_available || report.status.pack.is_some() || Instant::now() >= deadline {
+        let is_available = report.verdict != Verdict::Unavailable;
+        if is_available || report.pack.is_some() || Instant::now() >= deadline {
             return Ok(report);
         }
         std::thread::sleep(POLL_INTERVAL);
@@ -107,17 +107,17 @@ fn fetch_status_after_election(client: &Client) -> Result<StatusReport, Failure>
 }
 
 /// Only the master's own word counts, since another node may not yet have heard of the first commit.
-fn is_database_empty(client: &Client, report: &StatusReport) -> bool {
-    let is_proof = |StatusReport { status, database_empty, .. }: &StatusReport| {
+fn is_database_empty(client: &Client, status: &Status) -> bool {
+    let is_proof = |status @ Status { database_empty, .. }: &Status| {
         *database_empty
             && status.master.as_ref() == Some(&status.answered_by)
             && status.verdict != Verdict::Unavailable
             && status.pack.is_none()
     };
-    let Some(master) = report.status.master_node().filter(|_| report.database_empty) else {
+    let Some(master) = status.master_node().filter(|_| status.database_empty) else {
         return false;
     };
-    is_proof(report)
+    is_proof(status)
         || fetch_status(&client.only(&master.addresses.peer)).is_ok_and(|(own, _)| is_proof(&own))
 }
 
@@ -168,7 +168,7 @@ impl PackProgressWatcher {
     fn wait_for_pack_end(&mut self, client: &Client) -> Result<CtlOutput, Failure> {
         loop {
             if let Ok((now, _)) = fetch_status(client)
-                && now.status.decisions >= self.newest_decision_number
+                && now.decisions >= self.newest_decision_number
                 && let Some(answer) = self.output_if_pack_ended(client, &now)?
             {
                 return Ok(answer);
@@ -184,7 +184,7 @@ impl PackProgressWatcher {
     fn output_if_pack_ended(
         &mut self,
         client: &Client,
-        StatusReport { status: now, pack_waits, .. }: &StatusReport,
+        now @ Status { pack_waits, .. }: &Status,
     ) -> Result<Option<CtlOutput>, Failure> {
         let waits = pack_waits
             .as_ref()

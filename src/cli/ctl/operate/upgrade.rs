@@ -53,9 +53,8 @@ struct NodeVersionRow {
 }
 
 pub(in crate::ctl) fn run(client: &Client, Verb::Check: &Verb) -> Result<CtlOutput, Failure> {
-    let (report, _) = fetch_settled_status(client, client.timeout(), is_settling)?;
-    let status = report.status;
-    let check = check_upgrade(&status, &report.proxy_versions, PROGRAM_VERSION);
+    let (status, _) = fetch_settled_status(client, client.timeout(), is_settling)?;
+    let check = check_upgrade(&status, &status.proxy_versions, PROGRAM_VERSION);
     let json = serde_json::to_value(&check).expect("texts are always representable");
     Ok(CtlOutput { text: render(&check, &status), json, exit_code: u8::from(!check.may_proceed) })
 }

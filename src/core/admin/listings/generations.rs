@@ -7,6 +7,7 @@ use packmaster_proto::control::{
 };
 use serde::{Deserialize, Serialize};
 
+use super::new_files::{NewFileRow, new_file_rows};
 use super::past::{pre_restore_files_to_keep, trusted_time_for_file_ages_us};
 use crate::admin::status::backups::newest_archive_report;
 use crate::admin::status::maintenance::rfc3339_whole_seconds;
@@ -21,7 +22,7 @@ use crate::policy::keep::{
 use crate::shelf;
 use crate::types::NodeId;
 
-/// The current and the older files in `ctl generations --output json`.
+/// `ctl generations --output json`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct GenerationListing {
     /// Version of this layout: 1.
@@ -33,6 +34,8 @@ pub struct GenerationListing {
     /// Members that do not have the current generation, or were not seen yet. Only those are listed for which
     /// an answering node keeps a file.
     pub held_back_by: Vec<String>,
+    /// The files that are to follow the current ones, as the answering nodes have last found them.
+    pub new_files: Vec<NewFileRow>,
 }
 
 /// The data files on the disk of one node, in the output of `ctl generations`.
@@ -114,6 +117,7 @@ pub fn generation_listing(view: &ClusterView) -> GenerationListing {
         cluster: view.cluster.clone(),
         nodes: view.data_members().map(node).collect(),
         held_back_by: members_needing_old_files(view),
+        new_files: new_file_rows(view),
     }
 }
 

@@ -2,20 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::generations::{GenerationListing, generation_listing};
 use crate::admin::view::ClusterView;
 use crate::types::bytes_text;
-
-/// `ctl generations --output json`.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct GenerationReport {
-    /// The current and the older files.
-    #[serde(flatten)]
-    pub listing: GenerationListing,
-    /// As the answering nodes have last found them. A release before 0.9.0 lists none.
-    #[serde(default)]
-    pub new_files: Vec<NewFileRow>,
-}
 
 /// A base that a node builds, fetches or has finished, and that is not current yet.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -30,8 +18,7 @@ pub struct NewFileRow {
     pub in_use: bool,
 }
 
-/// For `ctl generations`.
-pub fn generation_report(view: &ClusterView) -> GenerationReport {
+pub(super) fn new_file_rows(view: &ClusterView) -> Vec<NewFileRow> {
     let mut new_files = Vec::new();
     for (member, beat) in view.fresh_beats() {
         let current = beat.position.as_ref().map_or(0, |position| position.generation);
@@ -43,7 +30,7 @@ pub fn generation_report(view: &ClusterView) -> GenerationReport {
             in_use: file.is_in_use,
         }));
     }
-    GenerationReport { listing: generation_listing(view), new_files }
+    new_files
 }
 
 impl NewFileRow {

@@ -9,7 +9,7 @@ pub const COUNT_MS_MAX: u32 = 30_000;
 /// A node lists at most this many clients, and this many objects for each of their three counts.
 pub const ROWS_MAX: usize = 100;
 
-/// The activity of one node's clients during the sampling period.
+/// The activity of one node's clients during the sampling period. `ctl` takes the lists of waits out, and joins them.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct NodeActivityReport {
     /// The member's name.
@@ -24,22 +24,14 @@ pub struct NodeActivityReport {
     pub clients: Vec<TopClient>,
     /// The objects with most conflicts, loads or commits. Counts are lower bounds if thousands of objects were used.
     pub objects: Vec<TopObject>,
-}
-
-/// A node's whole answer to `ctl top`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct ActivityWithTurns {
-    /// Its fields are at the top level of the JSON.
-    #[serde(flatten)]
-    pub activity: NodeActivityReport,
     /// On the master: the clients of all nodes and proxies for whose turns others have waited, the longest waits first.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub awaited_clients: Vec<AwaitedClient>,
     /// The clients that this node or one of its proxies has kept waiting, the longest waits first.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub waiting_clients: Vec<WaitingClient>,
-    /// Those that have waited for the master's disk. `ctl` of 0.8.0 could not read a list that has this cause.
-    #[serde(default)]
+    /// Those that have waited for the master's disk.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub clients_waiting_for_disk: Vec<WaitingClient>,
 }
 

@@ -2,10 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::words::NodeRole;
-use super::{NodeStatus, Status, Verdict};
-use crate::replication::quorum::Durability;
-
 /// What the answering node knows about one claim.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -121,30 +117,4 @@ pub enum Exclusion {
     /// Most voters refuse its connections. A reason that only a newer version knows counts as this one.
     #[serde(other)]
     Refused,
-}
-
-/// What follows from the status of a node before 0.7.0, which sends no claims.
-pub(super) fn of_older_node(status: &Status) -> (Claims, Grounds) {
-    let proved_if = |is_shown| if is_shown { Certainty::Proved } else { Certainty::Unknown };
-    let is_available = status.verdict != Verdict::Unavailable;
-    let is_voter = |node: &&NodeStatus| node.is_data_voter() || node.is(NodeRole::BecomingLearner);
-    let voters = Vec::from_iter(status.nodes.iter().filter(is_voter));
-    let undamaged = voters.iter().filter(|node| node.rot.unrepaired.is_empty()).count();
-    let is_local =
-        status.has_durability(Durability::Local) || status.durability_now.only_on_master > 0;
-    let data = match voters.len() {
-        _ if is_local => DataSafety::AtRisk,
-        all @ 1.. if 2 * undamaged <= all => DataSafety::Damaged,
-        1 if is_available => DataSafety::OneCopy,
-        2.. if is_available => DataSafety::OnMajority,
-        _ => DataSafety::Unconfirmed,
-    };
-    let claims = Claims {
-        commits_are_safe: data.certainty(),
-        takes_commits: proved_if(is_available),
-        survives_failure: proved_if(status.survives_failures > 0),
-        has_successor: proved_if(status.if_master_died.winner.is_some()),
-        members_are_current: proved_if(status.raft_leader.is_some()),
-    };
-    (claims, Grounds { data, ..Grounds::default() })
 }

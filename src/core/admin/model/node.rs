@@ -83,9 +83,6 @@ pub struct NodeStatus {
     pub priority: i64,
     /// Why the node neither votes nor acknowledges; `null` if it is not quarantined.
     pub quarantined: Option<String>,
-    /// Deprecated: the name of `quarantined` in 0.1.0.
-    #[serde(default)]
-    pub suspect: Option<String>,
     /// Why the node cannot make progress although it answers, such as a hanging disk; `null` if it can.
     pub failing: Option<String>,
     /// The reason why its process stopped, and when. The process starts again automatically.

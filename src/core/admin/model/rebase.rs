@@ -39,9 +39,6 @@ pub struct RebaseMethodStatus {
 pub struct LastRebase {
     /// `local`, `tail` or `base`; see [`RebaseStatus`].
     pub method: String,
-    /// Deprecated: the name of `method` in 0.1.0.
-    #[serde(default)]
-    pub rung: String,
     /// The generation that it has reached.
     pub generation: u64,
     /// Bytes fetched from other nodes.
@@ -55,9 +52,6 @@ pub struct LastRebase {
 pub struct RunningRebaseStatus {
     /// `local`, `tail` or `base`; see [`RebaseStatus`].
     pub method: String,
-    /// Deprecated: the name of `method` in 0.1.0.
-    #[serde(default)]
-    pub rung: String,
     /// The new generation.
     pub generation: u64,
     /// `build`, `fetch`, `check` (comparing an unfinished earlier fetch) or `verify`.

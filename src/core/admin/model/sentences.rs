@@ -8,11 +8,8 @@ use packmaster_proto::admin::{AdminReply, Outcome, RefusalCode};
 use packmaster_proto::control::{Disbelief, OddityKind};
 use packmaster_proto::entry;
 
-use super::{STARTING_REFUSAL, Status, StatusReport};
-use crate::admin::render::wrap::split_advice;
-use crate::admin::status::proxies::ProxyVersion;
+use super::{STARTING_REFUSAL, Status};
 use crate::control::ELECTION_REFUSALS;
-use crate::next_step::run;
 use crate::raft::BUSY;
 
 /// How a node's report begins if the other side has aborted the TLS handshake.
@@ -123,30 +120,6 @@ impl Status {
         self.problems.iter().rev().fold(&self.summary, |summary, problem| {
             summary.strip_suffix(&problem.text).map_or(summary, str::trim_end)
         })
-    }
-}
-
-/// The report of a node before 0.6.0, which sends its advice only as lines.
-pub fn report_of_older_node(status: &Status) -> StatusReport {
-    let steps = status.next.iter().map(|line| split_advice(line)).map(|(command, comment)| {
-        let placed = comment.strip_prefix("on ").and_then(|rest| rest.split_once(": "));
-        placed.map_or(run(command, comment), |(host, reason)| run(command, reason).on(host))
-    });
-    let explanation = status.summary_without_problems().to_owned();
-    let proxies = status.proxies.connected.iter();
-    let proxy_versions =
-        proxies.map(|proxy| ProxyVersion { name: proxy.name.clone(), version: None }).collect();
-    let (claims, grounds) = super::claims::of_older_node(status);
-    StatusReport {
-        catch_up: Vec::new(),
-        pack_waits: None,
-        status: status.clone(),
-        explanation,
-        steps: steps.collect(),
-        proxy_versions,
-        database_empty: false,
-        claims,
-        grounds,
     }
 }
 

@@ -3,7 +3,7 @@
 use super::shell::printable;
 use super::{format_ms_whole, milliseconds};
 use crate::admin::model::words::NodeRole;
-use crate::admin::model::{Certainty, DataSafety, Grounds, NodeStatus, StatusReport, Verdict};
+use crate::admin::model::{Certainty, DataSafety, Grounds, NodeStatus, Status, Verdict};
 use crate::admin::status::backups;
 use crate::admin::status::summary::learners_apart;
 
@@ -14,8 +14,8 @@ pub const COLUMNS: [&str; 8] = ["node", "role", "seq", "lag", "clients", "commit
 const LATENCY_AGE_MS_MAX: u64 = 1500;
 
 /// The verdict, whether the data is safe, and what to run. A command that does not fit is left to the lines below.
-pub fn headline(report: &StatusReport, width: usize) -> String {
-    let StatusReport { status, steps, claims, grounds, .. } = report;
+pub fn headline(status: &Status, width: usize) -> String {
+    let Status { steps, claims, grounds, .. } = status;
     let (verdict, verb) = match status.verdict {
         Verdict::Healthy if status.needs_attention() => ("Healthy but NEEDS ATTENTION", "Run"),
         Verdict::Healthy => ("Healthy", "Next"),

@@ -6,7 +6,7 @@ use comfy_table::{Attribute, Cell, Color, ColumnConstraint, Table};
 use super::{OUTPUT_COLUMNS, bytes, plain_table, shorten};
 use crate::admin::model::words::NodeRole;
 use crate::admin::model::{
-    Certainty, DataSafety, NodePackProgress, NodeStatus, PackStatus, Status, StatusReport, Verdict,
+    Certainty, DataSafety, NodePackProgress, NodeStatus, PackStatus, Status, Verdict,
 };
 use crate::admin::problems::Problem;
 use crate::admin::render::shell::printable;
@@ -18,17 +18,16 @@ use crate::replication::quorum::Durability;
 const PHASE_CHARS_MAX: usize = 60;
 
 /// The output of `ctl status --all`: several lines that end in a newline. Colours only on a terminal.
-pub fn render_full_status(report: &StatusReport) -> String {
-    let table = node_table(&report.status).trim_fmt();
-    format!("{}{table}\n\n{}", headline_and_summary(report), render_details(report, OUTPUT_COLUMNS))
+pub fn render_full_status(status: &Status) -> String {
+    let table = node_table(status).trim_fmt();
+    format!("{}{table}\n\n{}", headline_and_summary(status), render_details(status, OUTPUT_COLUMNS))
 }
 
 /// The output of `ctl status`. Of a healthy cluster it shows only what is unusual, and one line of facts.
-pub fn short_status(report: &StatusReport) -> String {
-    let status = &report.status;
+pub fn short_status(status: &Status) -> String {
     let master = match status.master_node() {
         Some(master) if status.verdict == Verdict::Healthy => master,
-        _ => return self::render_full_status(report),
+        _ => return self::render_full_status(status),
     };
     let Status { cluster, epoch, .. } = status;
     let facts = format!(
@@ -40,18 +39,17 @@ pub fn short_status(report: &StatusReport) -> String {
     );
     let mut table = node_table(status);
     table.load_style(NOTHING);
-    let below = text_below_node_table(report, Some(facts), OUTPUT_COLUMNS);
-    format!("{}{}\n{below}", headline_and_summary(report), table.trim_fmt())
+    let below = text_below_node_table(status, Some(facts), OUTPUT_COLUMNS);
+    format!("{}{}\n{below}", headline_and_summary(status), table.trim_fmt())
 }
 
 /// The headline, the summary and the problems. If all is well, the summary is short enough to be the headline.
-fn headline_and_summary(report: &StatusReport) -> String {
-    let status = &report.status;
+fn headline_and_summary(status: &Status) -> String {
     if status.verdict == Verdict::Healthy && !status.needs_attention() {
         return summary(status, OUTPUT_COLUMNS);
     }
-    let headline = glance::headline(report, OUTPUT_COLUMNS);
-    let summary = wrap::paragraph(&report.explanation, OUTPUT_COLUMNS);
+    let headline = glance::headline(status, OUTPUT_COLUMNS);
+    let summary = wrap::paragraph(&status.explanation, OUTPUT_COLUMNS);
     format!("{headline}\n{summary}{}\n", problem_lines(status, OUTPUT_COLUMNS))
 }
 
@@ -69,17 +67,12 @@ fn problem_lines(status: &Status, width: usize) -> String {
 }
 
 /// What follows the table of nodes, the suggested commands first.
-pub fn render_details(report: &StatusReport, width: usize) -> String {
-    text_below_node_table(report, None, width)
+pub fn render_details(status: &Status, width: usize) -> String {
+    text_below_node_table(status, None, width)
 }
 
 /// The text below the table of nodes. If `short_facts` is given, it replaces the routine details.
-fn text_below_node_table(
-    report: &StatusReport,
-    short_facts: Option<String>,
-    width: usize,
-) -> String {
-    let status = &report.status;
+fn text_below_node_table(status: &Status, short_facts: Option<String>, width: usize) -> String {
     let is_full = short_facts.is_none();
     let mut out = status.maintenance.status_lines(status.paused, status.master.as_deref());
     out.extend(status.restoring.iter().map(|what| format!("restore of {what}, by this pack:\n")));
@@ -91,7 +84,7 @@ fn text_below_node_table(
             "pack    interrupted by an election; starts again automatically (asked for by: {who})\n"
         ));
     }
-    if let Some(why) = &report.pack_waits {
+    if let Some(why) = &status.pack_waits {
         let label = if status.pack.is_some() || status.pack_again.is_some() {
             "        it"
         } else {
@@ -100,25 +93,25 @@ fn text_below_node_table(
         out += &format!("{label} waits: {}\n", printable(why));
     }
     if is_full || status.if_master_died.winner.is_none() {
-        out += &failover_forecast_lines(report);
+        out += &failover_forecast_lines(status);
     }
     out += &status.durability_now.risk_lines(&status.durability);
     if is_full {
         out += &status.durability_now.loss_lines();
     }
-    out += &short_facts.unwrap_or_else(|| cluster_fact_lines(report));
+    out += &short_facts.unwrap_or_else(|| cluster_fact_lines(status));
     if is_full || !status.backups.is_empty() {
         for (label, text) in status.backups.rows() {
             out += &format!("{label:8}{}\n", printable(&text));
         }
     }
     out += &mixed_versions_line(status);
-    out += &status.proxies.status_lines(&report.proxy_versions, is_full);
+    out += &status.proxies.status_lines(&status.proxy_versions, is_full);
     out += &kept_generations_line(status);
     if is_full {
         out += &verification_lines(status);
     }
-    let next: String = report.steps.iter().map(|step| wrap::wrap_step(step, width)).collect();
+    let next: String = status.steps.iter().map(|step| wrap::wrap_step(step, width)).collect();
     next + &wrap::labelled(&out, width)
 }
 
@@ -160,7 +153,7 @@ pub fn one_line_status(status: &Status) -> String {
     line
 }
 
-fn cluster_fact_lines(StatusReport { status, grounds, .. }: &StatusReport) -> String {
+fn cluster_fact_lines(status @ Status { grounds, .. }: &Status) -> String {
     let nobody = if grounds.exclusion.is_some() { "unknown" } else { "NONE" };
     let master = status.master.as_deref().unwrap_or(nobody);
     let leader = status.raft_leader.as_deref().unwrap_or(nobody);
@@ -344,7 +337,7 @@ fn format_byte_rate(bytes_per_s: u64) -> String {
     format!("{}/s", bytes(bytes_per_s))
 }
 
-fn failover_forecast_lines(StatusReport { status, claims, grounds, .. }: &StatusReport) -> String {
+fn failover_forecast_lines(status @ Status { claims, grounds, .. }: &Status) -> String {
     let fate = &status.if_master_died;
     let Some(master) = &status.master else { return String::new() };
     if status.nodes.len() == 1 || grounds.exclusion.is_some() {

@@ -1,15 +1,15 @@
 use super::*;
 use crate::admin::listings::history::{Decision, History};
-use crate::admin::model::sentences::report_of_older_node;
 use crate::admin::model::{
-    ElectionPhaseStatus, GenerationStatus, IfMasterDied, NodeAnomalyStatus, NodePackProgress,
-    NodeStatus, PackStatus, PassedOverCandidate, Status, Verdict,
+    Certainty, Claims, DataSafety, ElectionPhaseStatus, GenerationStatus, Grounds, IfMasterDied,
+    NodeAnomalyStatus, NodePackProgress, NodeStatus, PackStatus, PassedOverCandidate, Status,
+    Verdict,
 };
 use crate::admin::render::glance;
 
 /// The status with its broken lines joined. Each of them must fit.
 fn status(told: &Status) -> String {
-    let text = super::render_full_status(&report_of_older_node(told));
+    let text = super::render_full_status(told);
     assert!(text.lines().all(|line| line.chars().count() <= 80), "{text}");
     text.replace("\n        ", " ")
 }
@@ -71,25 +71,36 @@ fn three() -> Status {
         answered_by: "n2".into(),
         phase: ElectionPhaseStatus::Open,
         decisions: 3,
+        explanation: "All is well.".into(),
+        steps: vec![crate::next_step::ctl("pack", "frees space")],
+        proxy_versions: Vec::new(),
+        database_empty: false,
+        claims: Claims {
+            commits_are_safe: Certainty::Proved,
+            takes_commits: Certainty::Proved,
+            survives_failure: Certainty::Proved,
+            has_successor: Certainty::Proved,
+            members_are_current: Certainty::Proved,
+        },
+        grounds: Grounds { data: DataSafety::OnMajority, ..Grounds::default() },
+        catch_up: Vec::new(),
+        pack_waits: None,
     }
 }
 
 #[test]
 fn a_healthy_status_has_ten_lines_at_most() {
     let mut told =
-        Status { next: Vec::new(), summary: "Healthy: all is well. ".repeat(6), ..three() };
+        Status { steps: Vec::new(), summary: "Healthy: all is well. ".repeat(6), ..three() };
     told.nodes.extend([node("n4"), node("n5")]);
     told.proxies.silent = 1;
-    let text = short_status(&report_of_older_node(&told));
+    let text = short_status(&told);
     assert!(
         text.lines().count() <= 10 && text.contains("epoch 7") && text.contains("n5"),
         "{text}"
     );
     told.verdict = Verdict::Degraded;
-    assert_eq!(
-        short_status(&report_of_older_node(&told)),
-        super::render_full_status(&report_of_older_node(&told))
-    );
+    assert_eq!(short_status(&told), super::render_full_status(&told));
 }
 
 #[test]
@@ -135,22 +146,21 @@ fn the_first_line_says_whether_data_is_safe_and_what_to_run() {
     let first = |told: &Status| status(told).lines().next().unwrap().to_owned();
     let mut told = three();
     (told.verdict, told.nodes[0].answering) = (Verdict::Degraded, false);
-    told.next =
-        vec!["systemctl start packmaster.service  # on 10.0.0.1: n1 does not answer".into()];
+    let start = crate::next_step::run("systemctl start packmaster.service", "n1 does not answer");
+    told.steps = vec![start.on("10.0.0.1")];
     assert_eq!(
         first(&told),
         "DEGRADED, data is safe. Run on 10.0.0.1: systemctl start packmaster.service"
     );
     (told.verdict, told.nodes[1].answering) = (Verdict::Unavailable, false);
+    (told.claims, told.grounds.data) = (Claims::default(), DataSafety::Unconfirmed);
     told.nodes[1].name = "database-7.frankfurt.example.com".into();
     (told.nodes[1].seq, told.nodes[1].state) = (12_345_678_901, "failing: it is slow ".repeat(9));
     assert_eq!(first(&told), "UNAVAILABLE here, data depends on missing nodes. See `next` below.");
     assert!(status(&told).contains("12345678901"));
-    (told.verdict, told.durability, told.next) = (Verdict::Healthy, "local".into(), vec![]);
-    assert_eq!(
-        glance::headline(&report_of_older_node(&told), 80),
-        "Healthy, newest commits AT RISK. Nothing to do."
-    );
+    (told.verdict, told.durability, told.steps) = (Verdict::Healthy, "local".into(), vec![]);
+    (told.claims.takes_commits, told.grounds.data) = (Certainty::Proved, DataSafety::AtRisk);
+    assert_eq!(glance::headline(&told, 80), "Healthy, newest commits AT RISK. Nothing to do.");
 }
 
 #[test]
@@ -165,7 +175,7 @@ fn open_peer_ports_are_named() {
     };
     told.nodes[0].disbelieved.push(open("n1"));
     told.nodes[2].disbelieved.push(open("n3"));
-    told.derive_problems_for_old_node();
+    crate::admin::problems::add_problems_to_status(&mut told, &Default::default(), &[]);
     let text = status(&told);
     assert!(
         text.contains("peer_port_open: Anyone who can connect to the peer ports of n1, n3"),
@@ -304,7 +314,7 @@ fn no_table_breaks_a_name() {
         told.nodes[0].name = name.into();
         told.nodes[1].state =
             format!("fetching a long and slow base from {name}, and waiting for its disk");
-        let full = super::render_full_status(&report_of_older_node(&told));
+        let full = super::render_full_status(&told);
         for text in [full, members(&told).set_width(60).to_string()] {
             assert!(
                 text.contains(&format!("\n {name} ")) && text.contains(&format!(" {name},")),

@@ -22,14 +22,6 @@ pub fn paragraph(text: &str, width: usize) -> String {
     fill(printable(text).split(' '), "", "", width)
 }
 
-/// Splits an entry of `next` of a node before 0.6.0 into its command and its reason.
-pub fn split_advice(line: &str) -> (&str, &str) {
-    let mut outside = unquoted_char_tracker();
-    let comment =
-        line.char_indices().find(|(at, c)| outside(*c) && line[*at..].starts_with("  # "));
-    comment.map_or((line, ""), |(at, _)| (&line[..at], &line[at + 4..]))
-}
-
 /// Labels and wraps a step. What follows the label can still be pasted into a shell.
 pub fn wrap_step(step: &NextStep, width: usize) -> String {
     let [command, why] =
@@ -104,7 +96,7 @@ mod tests {
         # on h: n3's port refuses
         # connections
 ";
-        let (command, why) = split_advice(line);
+        let (command, why) = line.rsplit_once("  # ").unwrap();
         assert_eq!(wrap_step(&crate::next_step::run(command, why), 40), broken);
     }
 }

@@ -355,7 +355,7 @@ fn local_durability_shows_the_possible_loss() {
     assert!(told.summary.contains("4 acknowledged commits"), "{}", told.summary);
     let now = &told.durability_now;
     assert_eq!((now.only_on_master, now.only_on_master_ms), (4, 35));
-    let text = render::render_details(&report(&view), 200);
+    let text = render::render_details(&status(&view), 200);
     assert!(text.contains("LOST if mastership moves"), "{text}");
     assert!(
         text.contains("4 transactions are only on the master now, the oldest for 35 ms"),
@@ -392,7 +392,7 @@ fn losses_are_shown_with_the_file_that_has_the_data() {
         "{}",
         told.summary
     );
-    let text = render::render_details(&report(&view), 200);
+    let text = render::render_details(&status(&view), 200);
     assert!(text.contains("saved on n3 in orphans/g00000002-seq81-84-abababab.orphan"), "{text}");
 }
 
@@ -743,7 +743,7 @@ fn certificates_that_expire_are_named_with_the_remedy() {
     assert!(line(&told).starts_with(wanted) && line(&told).contains("expires in 29 days"));
     assert!(line(&told).contains("certs/node-n3 to /etc/packmaster/tls on "), "{}", line(&told));
     assert!(
-        render::render_full_status(&report(&view))
+        render::render_full_status(&status(&view))
             .contains("The certificate of n3 expires in 29 days.\n")
     );
 

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
 use packmaster_core::admin::data_reply;
-use packmaster_core::admin::listings::top::ActivityWithTurns;
+use packmaster_core::admin::listings::top::NodeActivityReport;
 use packmaster_core::node::Input;
 use packmaster_core::types::ConnId;
 use packmaster_proto::admin::admin_request::Verb;
@@ -44,10 +44,10 @@ impl ClientNames {
 
     /// Adds the clients' names to a reply for `ctl top`. A refusal is returned unchanged.
     pub fn add_to_top_reply(&self, reply: AdminReply) -> AdminReply {
-        let Ok(mut top) = serde_json::from_slice::<ActivityWithTurns>(&reply.json) else {
+        let Ok(mut top) = serde_json::from_slice::<NodeActivityReport>(&reply.json) else {
             return reply;
         };
-        for client in top.activity.clients.iter_mut().filter(|client| client.from.is_none()) {
+        for client in top.clients.iter_mut().filter(|client| client.from.is_none()) {
             client.from = self.of(ConnId(client.connection));
         }
         data_reply(reply.id, &top)

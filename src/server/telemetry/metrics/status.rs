@@ -2,7 +2,7 @@
 
 use packmaster_core::admin::model::words::NodeRole;
 use packmaster_core::admin::model::{
-    NodeAnomalyStatus, NodePackProgress, NodeStatus, RebaseStatus, Status, StatusReport, Verdict,
+    NodeAnomalyStatus, NodePackProgress, NodeStatus, RebaseStatus, Status, Verdict,
 };
 use packmaster_proto::control::OddityKind;
 
@@ -12,25 +12,7 @@ use super::Exposition;
 use crate::metrics;
 use crate::telemetry::page::parse_rfc3339_us;
 
-/// The names of 0.1.0, and the metrics that they repeat.
-const DEPRECATED_METRIC_NAMES: [(&str, &str); 11] = [
-    ("suspect", "quarantined"),
-    ("decisions", "decisions_total"),
-    ("pack_total_bytes", "pack_expected_bytes"),
-    ("rebases", "rebases_total"),
-    ("rebase_fetched_bytes", "rebase_fetched_bytes_total"),
-    ("rebase_wire_bytes", "rebase_wire_bytes_total"),
-    ("rebase_reused_bytes", "rebase_reused_bytes_total"),
-    ("rebase_refused_bytes", "rebase_refused_bytes_total"),
-    ("rebase_given_bytes", "rebase_given_bytes_total"),
-    ("rebase_progress_total_bytes", "rebase_progress_expected_bytes"),
-    ("rebase_seconds_left", "rebase_left_seconds"),
-];
-
-pub fn add_status_metrics(
-    StatusReport { status, claims, .. }: &StatusReport,
-    out: &mut Exposition,
-) {
+pub fn add_status_metrics(status @ Status { claims, .. }: &Status, out: &mut Exposition) {
     add_cluster_metrics(status, out);
     metrics! { out;
         "claim", "1 for each claim of the status, with its state: proved, disproved or unknown.",
@@ -70,9 +52,6 @@ pub fn add_status_metrics(
     }
     if let Some(pack) = &status.pack {
         add_pack_metrics(&pack.nodes, out);
-    }
-    for (old, present) in DEPRECATED_METRIC_NAMES {
-        out.add_deprecated_alias(old, present);
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use packmaster_core::admin::status::report;
+use packmaster_core::admin::status::status;
 use serde_json::{from_value, json};
 
 use crate::telemetry::testing::{monitor, view};
@@ -14,8 +14,8 @@ fn deployed(name: &str) -> String {
 
 /// Of a node that has a certificate, an archive and a backup, and packs and rebases, so that no metric is absent.
 fn all_metrics() -> String {
-    let mut report = report(&view(2));
-    let status = &mut report.status;
+    let mut report = status(&view(2));
+    let status = &mut report;
     let node =
         json!({"name": "n2", "phase": "build", "percent": 1, "total_bytes": 1, "seconds_left": 1});
     status.pack =

@@ -8,7 +8,7 @@ use packmaster_core::control::PACK_ON_LOW_SPACE;
 use super::{StatusPageContent, format_duration, percent};
 
 pub fn render_pack_section(page: &StatusPageContent) -> Markup {
-    let status = &page.report.status;
+    let status = &page.report;
     let master = status.master.as_ref().and_then(|name| status.node(name));
     let DiskStatus { file_bytes, garbage_bytes, .. } =
         master.or(status.own_node()).map_or_default(|node| node.disk);
@@ -74,7 +74,7 @@ fn render_next_pack_trigger(page: &StatusPageContent) -> Markup {
     let causes = Vec::from_iter(share.into_iter().chain(written)).join(" or ");
     let on_low_space = setting(page, PACK_ON_LOW_SPACE) == Some("on");
     html! {
-        @if page.report.status.pack_again.is_some() {
+        @if page.report.pack_again.is_some() {
             "starts by itself, since an election has cancelled the last one."
         } @else if causes.is_empty() && on_low_space {
             "when disk space is low. To start one now: " code { "packmaster ctl pack" }

@@ -25,7 +25,7 @@ fn page(decisions: &[(&str, &str)]) -> StatusPageContent {
         });
     }
     StatusPageContent {
-        report: status::report(&view),
+        report: status::status(&view),
         history: history::history("", &view.state, 0).unwrap(),
         settings: config::show("", &view.state, 1),
         samples: Vec::new(),
@@ -67,7 +67,7 @@ fn decisions_become_elections_and_packs_with_their_causes() {
 fn texts_of_others_are_escaped_and_nothing_is_inline() {
     const HOSTILE: &str = "\"><script>alert(1)</script>";
     let mut page = page(&[("fence", HOSTILE)]);
-    page.report.status.nodes[0].addresses.http = HOSTILE.into();
+    page.report.nodes[0].addresses.http = HOSTILE.into();
     page.report.steps.push(NextStep { command: HOSTILE.into(), host: None, reason: String::new() });
     let html = page.html();
     assert_eq!(html.matches("&quot;&gt;&lt;script&gt;").count(), 4, "{html}");
@@ -84,7 +84,7 @@ fn an_hour_is_kept_and_one_slow_commit_in_it_stays_visible() {
             _ => 1000,
         };
         let latency = CommitLatencyTotals { commit_count: 1, sum_us: us, slowest_us: us };
-        timeline.add_sample(NOW_US - u64::from(age_s) * 1_000_000, &page.report.status, latency);
+        timeline.add_sample(NOW_US - u64::from(age_s) * 1_000_000, &page.report, latency);
     }
     page.samples = timeline.samples();
     assert_eq!(page.samples.len(), 1800);
@@ -94,6 +94,6 @@ fn an_hour_is_kept_and_one_slow_commit_in_it_stays_visible() {
     page.chart_minutes = Some(15);
     assert!(page.html().contains("slowest <b>1.0 ms"));
 
-    timeline.add_sample(NOW_US - 600_000_000, &page.report.status, CommitLatencyTotals::default());
+    timeline.add_sample(NOW_US - 600_000_000, &page.report, CommitLatencyTotals::default());
     assert!(timeline.samples().is_sorted_by_key(|it| it.wall_us), "the clock was set back");
 }

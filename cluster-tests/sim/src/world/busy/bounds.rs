@@ -7,7 +7,7 @@
 //!   and a small commit waits only for what the product puts ahead of it (`small_commit_us`, `election_us`). A slave
 //!   that the commit does not need excuses nothing. Otherwise the bound follows from the slowest parts.
 
-use packmaster_core::admin::model::StatusReport;
+use packmaster_core::admin::model::Status;
 
 use super::{LOOK_EVERY_US, SECOND_US, STARVED_SHARE};
 use crate::physics::{self, SCALE, ThroughputLimits, us};
@@ -130,11 +130,11 @@ impl World {
 
     // ---- what the status says ----
 
-    pub(super) fn check_nobody_is_accused(&self, asked: usize, report: &StatusReport) {
+    pub(super) fn check_nobody_is_accused(&self, asked: usize, status: &Status) {
         if self.is_down(asked) {
             return;
         }
-        let [down, behind] = ["node_down", "falling_behind"].map(|code| subjects_of(code, report));
+        let [down, behind] = ["node_down", "falling_behind"].map(|code| subjects_of(code, status));
         assert!(
             down.iter().all(|node| self.is_down(*node)),
             "violated WorkHarmsNobody: n{} takes the nodes {down:?} for down (counted from 0)",
@@ -265,8 +265,8 @@ impl World {
 }
 
 /// The nodes that have this problem.
-pub(super) fn subjects_of(code: &str, report: &StatusReport) -> Vec<usize> {
-    let found = report.status.problems.iter().filter(|problem| problem.code == code);
+pub(super) fn subjects_of(code: &str, status: &Status) -> Vec<usize> {
+    let found = status.problems.iter().filter(|problem| problem.code == code);
     found.filter_map(|problem| problem.subject.as_deref()).map(host_of).collect()
 }
 

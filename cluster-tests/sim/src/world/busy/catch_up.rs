@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 
 use packmaster_core::admin::model::Certainty::Proved;
-use packmaster_core::admin::model::StatusReport;
+use packmaster_core::admin::model::Status;
 use packmaster_core::admin::status::readiness::{ReadinessFailure, is_ready};
 
 use super::SECOND_US;
@@ -91,7 +91,7 @@ impl World {
     }
 
     /// Takes the status of each node that runs.
-    pub(super) fn check_catch_up(&mut self, reports: &[(usize, StatusReport)]) {
+    pub(super) fn check_catch_up(&mut self, reports: &[(usize, Status)]) {
         if self.is_unsettled() {
             self.busy.catch_up.unsettled_at_us = self.now;
         }
@@ -110,7 +110,7 @@ impl World {
             assert!(
                 self.now - since_us <= allowed_us,
                 "violated {text}: {:?};{}",
-                Vec::from_iter(reports.iter().map(|(_, report)| &report.status.summary)),
+                Vec::from_iter(reports.iter().map(|(_, report)| &report.summary)),
                 self.ledger.describe()
             );
             self.busy.catch_up.suspected_since_us.insert(text, since_us);
@@ -121,10 +121,10 @@ impl World {
     // ---- the status against the disks ----
 
     /// With at most four voters, some failure makes commits wait for any one of them.
-    fn check_claim_against_disks(&self, asked: usize, report: &StatusReport) {
+    fn check_claim_against_disks(&self, asked: usize, status: &Status) {
         let mut voters = self.data_hosts().into_iter().filter(|node| self.ledger.is_voter(*node));
         let lagging = voters.find(|node| self.is_known_to_be_too_far(*node, 0, NEWS_US));
-        if let Some(lagging) = lagging.filter(|_| report.claims.survives_failure == Proved) {
+        if let Some(lagging) = lagging.filter(|_| status.claims.survives_failure == Proved) {
             panic!(
                 "violated ClaimKeepsItsTime: n{} claims to survive a failure, but n{} is too far behind;{}",
                 asked + 1,
@@ -134,12 +134,12 @@ impl World {
         }
     }
 
-    fn check_readiness_against_disk(&mut self, node: usize, report: &StatusReport) {
+    fn check_readiness_against_disk(&mut self, node: usize, status: &Status) {
         if node == self.last_master() || !self.is_known_to_be_too_far(node, READY_GRACE_US, 0) {
             return;
         }
         assert!(
-            is_ready(&report.status).is_err(),
+            is_ready(status).is_err(),
             "violated ClaimKeepsItsTime: n{} says that it is ready, but is too far behind;{}",
             node + 1,
             self.ledger.describe()
@@ -157,15 +157,15 @@ impl World {
             || started_us.is_some_and(|at| since_us <= at && at + after_start_us <= self.now)
     }
 
-    fn find_untold_wait(&mut self, asked: usize, report: &StatusReport) -> Option<Finding> {
+    fn find_untold_wait(&mut self, asked: usize, status: &Status) -> Option<Finding> {
         let runs = |node: usize| self.hosts[node].process.is_some();
         let is_near = |node| runs(node) && !self.is_known_to_be_too_far(node, 0, 0);
         if !self.is_majority(runs) || self.is_majority(is_near) {
             return None;
         }
         self.count("commits wait for a node that catches up");
-        let mut codes = report.status.problems.iter().map(|problem| &problem.code);
-        let is_told = report.claims.takes_commits != Proved
+        let mut codes = status.problems.iter().map(|problem| &problem.code);
+        let is_told = status.claims.takes_commits != Proved
             && codes.any(|code| code == "commits_wait_for_catch_up");
         let text = format!(
             "ClaimKeepsItsTime: commits wait for a node that catches up, and n{} does not say so",
@@ -174,9 +174,9 @@ impl World {
         (!is_told).then_some(Finding { text, allowed_us: SETTLED_US })
     }
 
-    fn find_needless_unreadiness(&self, node: usize, report: &StatusReport) -> Option<Finding> {
-        let why = is_ready(&report.status).err()?;
-        let is_serving = report.status.master.as_ref() == Some(&report.status.answered_by);
+    fn find_needless_unreadiness(&self, node: usize, status: &Status) -> Option<Finding> {
+        let why = is_ready(status).err()?;
+        let is_serving = status.master.as_ref() == Some(&status.answered_by);
         let since_us = self.lag_of(node).may_lag_since_us;
         // After an election, a node has to show again that it is near.
         let has_lasted = since_us.is_some_and(|since_us| {
@@ -195,8 +195,8 @@ impl World {
         (!is_excused).then_some(Finding { text, allowed_us: NEWS_US })
     }
 
-    fn find_needless_denial(&self, asked: usize, report: &StatusReport) -> Option<Finding> {
-        let is_needless = report.claims.survives_failure != Proved
+    fn find_needless_denial(&self, asked: usize, status: &Status) -> Option<Finding> {
+        let is_needless = status.claims.survives_failure != Proved
             && self.has_settled()
             && self.surely_survived_failures(asked) > 0;
         let text = format!(
@@ -223,7 +223,7 @@ impl World {
 
     /// The reader has waited through the time in which its node may still say that it is ready. If the node says so
     /// even then, the rest of the wait must keep the bound.
-    fn check_reader(&mut self, node: usize, report: &StatusReport) {
+    fn check_reader(&mut self, node: usize, status: &Status) {
         let (now, is_master) = (self.now, node == self.last_master());
         let grace_us = self.lag_of(node).unnoticed_us() + READY_GRACE_US + NEWS_US;
         let checker = &mut self.busy.catch_up;
@@ -231,7 +231,7 @@ impl World {
         let client = &self.clients[reader.client];
         let Some(pace) = client.pace.as_ref().filter(|_| !client.is_idle()) else { return };
         let since_us = pace.asked_us.max(checker.hardship_at_us).max(checker.unsettled_at_us);
-        let is_ready = is_ready(&report.status).is_ok() && !is_master;
+        let is_ready = is_ready(status).is_ok() && !is_master;
         assert!(
             !reader.readiness.is_refuted(is_ready, since_us + grace_us, now),
             "violated ClaimKeepsItsTime: n{} has said that it is ready, and its client waits for {} ms ({})",

@@ -40,7 +40,7 @@ impl Scenario {
     /// Whether the status of the node `asked` has this problem about the node `subject`.
     pub fn has_problem(&self, asked: usize, code: &str, subject: usize) -> bool {
         let mut problems =
-            self.world.read_status(asked).into_iter().flat_map(|report| report.status.problems);
+            self.world.read_status(asked).into_iter().flat_map(|report| report.problems);
         problems.any(|problem| problem.code == code && problem.subject == Some(name_of(subject)))
     }
 
@@ -50,7 +50,7 @@ impl Scenario {
     }
 
     pub fn says_ready(&self, node: usize) -> bool {
-        self.world.read_status(node).is_some_and(|report| is_ready(&report.status).is_ok())
+        self.world.read_status(node).is_some_and(|report| is_ready(&report).is_ok())
     }
 
     pub fn promote(&mut self, node: usize) {

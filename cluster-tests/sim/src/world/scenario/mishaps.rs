@@ -58,7 +58,7 @@ impl Scenario {
     /// Whether the status of the node `asked` says that the node `subject` has stopped itself.
     pub fn is_shown_as_stopped(&self, asked: usize, subject: usize) -> bool {
         let report = self.world.read_status(asked);
-        report.is_some_and(|report| report.status.nodes[subject].stopped.is_some())
+        report.is_some_and(|report| report.nodes[subject].stopped.is_some())
     }
 
     /// The first command in the node's advice that contains these words.

@@ -3,7 +3,7 @@
 use std::time::SystemTime;
 
 use packmaster_core::admin::listings::history::Decision;
-use packmaster_core::admin::model::{Status, StatusReport, Verdict};
+use packmaster_core::admin::model::{Status, Verdict};
 use packmaster_core::admin::render;
 use packmaster_core::admin::render::shell::printable;
 use packmaster_core::admin::render::{format_ms_whole, milliseconds, shorten};
@@ -43,7 +43,7 @@ pub(super) fn draw_screen(state: &mut ScreenState, frame: &mut Frame<'_>) {
     let width = usize::from(body.width);
     frame.render_widget(verdict_line(state, width), verdict);
     frame.render_widget(Line::from(KEY_HINTS_LINE).reversed(), keys);
-    if let Some(StatusReport { status, .. }) = &state.status {
+    if let Some(status) = &state.status {
         let Status { cluster, epoch, answered_by, .. } = status;
         let generation = status.generation_number();
         let age = state.status_age_ms as f64 / 1000.0;
@@ -90,7 +90,7 @@ fn verdict_line(state: &ScreenState, width: usize) -> Line<'static> {
             (format!("NO ANSWER for {age}. What follows is out of date."), Color::Red)
         }
         Some(report) => {
-            let colour = match report.status.verdict {
+            let colour = match report.verdict {
                 Verdict::Healthy => Color::Green,
                 Verdict::Degraded => Color::Yellow,
                 Verdict::Unavailable => Color::Red,
@@ -162,7 +162,7 @@ fn details_text(state: &ScreenState, width: usize) -> String {
     let mut text: String = failure.map(|line| wrap::paragraph(line, width)).collect();
     if let Some(report) = &state.status {
         // On a small screen, the suggested command matters most.
-        let summary = render::summary(&report.status, width);
+        let summary = render::summary(report, width);
         let details = render::render_details(report, width);
         text += &if report.steps.is_empty() { summary + &details } else { details + &summary };
     }
@@ -197,7 +197,7 @@ mod tests {
         let member =
             |id| Member { id, name: format!("n{id}"), role: "voter".into(), ..Default::default() };
         view.state.members = (1..=7).map(member).collect();
-        let status = Some(packmaster_core::admin::status::report(&view));
+        let status = Some(packmaster_core::admin::status::status(&view));
         ScreenState {
             status,
             peak_us_per_second: [Some(900), None, Some(80_000)].into(),

@@ -31,7 +31,7 @@ fn codes(status: &Status) -> Vec<&str> {
 fn a_voter_that_is_not_current_takes_the_claim_away_and_the_advice_names_the_slow_part() {
     let mut view = cluster(3);
     lag(&mut view, 3).clients_bytes_per_s = 1_500_000;
-    let StatusReport { status: told, claims, catch_up, .. } = report(&view);
+    let told @ Status { claims, catch_up, .. } = &status(&view);
     assert_eq!((told.verdict, told.survives_failures), (Verdict::Degraded, 0));
     assert_eq!(
         [claims.takes_commits, claims.survives_failure],
@@ -45,7 +45,7 @@ fn a_voter_that_is_not_current_takes_the_claim_away_and_the_advice_names_the_slo
     );
     assert_eq!((told.nodes[2].in_step, told.nodes[2].state.as_str()), (true, "falling behind"));
     assert_eq!((catch_up[2].state, catch_up[2].seconds), (CatchUpState::FallingBehind, Some(33.0)));
-    assert_eq!(codes(&told), ["node_not_in_sync", "node_unready"]);
+    assert_eq!(codes(told), ["node_not_in_sync", "node_unready"]);
     assert!(
         told.next.len() == 1 && told.next[0].contains("give n3 a faster disk"),
         "{:?}",
@@ -123,13 +123,13 @@ fn commits_that_wait_for_a_voter_are_told_with_the_time_left() {
         (edit(&mut view, 1).open, edit(&mut view, 2).open) = (false, true);
         set_up(&mut view);
         lag(&mut view, 3);
-        let StatusReport { status: told, claims, catch_up, .. } = report(&view);
+        let told @ Status { claims, catch_up, .. } = &status(&view);
         assert_eq!(catch_up[2].seconds, Some(33.0));
         let expected =
             "Unavailable: commits wait for n3, which has to catch up (25.0 MiB, about 33 s).";
         assert!(told.summary.starts_with(expected), "{}", told.summary);
         assert_eq!(claims.takes_commits, Certainty::Disproved);
-        assert_eq!(codes(&told)[0], "commits_wait_for_catch_up");
+        assert_eq!(codes(told)[0], "commits_wait_for_catch_up");
     }
 }
 

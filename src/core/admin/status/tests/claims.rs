@@ -34,7 +34,7 @@ fn no_survival_is_promised_if_one_of_several_hosts_is_needed() {
         (&["a", "a", "b", "c"], Disproved),
     ] {
         let view = on_hosts(hosts);
-        let StatusReport { status, claims, .. } = report(&view);
+        let status @ Status { claims, .. } = &status(&view);
         assert_eq!(claims.survives_failure, expected, "{hosts:?}");
         assert_eq!(
             problem_text(&view, "host_shared").is_some(),
@@ -59,7 +59,7 @@ fn containers_with_different_addresses_share_the_host_of_their_kernel() {
             let process = Process { kernel, network: id, ..Process::default() };
             edit(&mut view, id).report.as_mut().unwrap().process = Some(process);
         }
-        assert_eq!(report(&view).claims.survives_failure, expected, "{kernels:?}");
+        assert_eq!(status(&view).claims.survives_failure, expected, "{kernels:?}");
     }
 }
 
@@ -68,9 +68,9 @@ fn silence_proves_nothing_and_closed_ports_prove_only_that_commits_wait() {
     let mut view = cluster(3);
     silence(&mut view, 1);
     silence(&mut view, 3);
-    assert_eq!(report(&view).claims.by_name().map(|(_, certainty)| certainty), [Unknown; 5]);
+    assert_eq!(status(&view).claims.by_name().map(|(_, certainty)| certainty), [Unknown; 5]);
     view.refused.extend([NodeId(1), NodeId(3)]);
-    let claims = report(&view).claims;
+    let claims = status(&view).claims;
     assert_eq!((claims.takes_commits, claims.commits_are_safe), (Disproved, Unknown));
 }
 
@@ -81,7 +81,7 @@ fn of_two_members_with_one_address_the_older_is_to_be_removed() {
     silence(&mut view, 3);
     view.accepting.insert(NodeId(3));
     assert!(problem_text(&view, "address_shared").unwrap().starts_with("n3 and n4"));
-    let commands = Vec::from_iter(report(&view).steps.into_iter().map(|step| step.command));
+    let commands = Vec::from_iter(status(&view).steps.into_iter().map(|step| step.command));
     assert_eq!(commands[0], "packmaster ctl member remove n3");
     assert!(commands.iter().all(|command| !command.contains("stop")), "{commands:?}");
 }
@@ -107,16 +107,16 @@ fn a_waiting_removal_names_its_cause() {
 #[test]
 fn no_successor_is_promised_that_needs_a_voter_which_takes_no_part() {
     let mut view = cluster(3);
-    assert_eq!(report(&view).claims.has_successor, Proved);
+    assert_eq!(status(&view).claims.has_successor, Proved);
     edit(&mut view, 3).takes_part = false;
-    assert_eq!(report(&view).claims.has_successor, Disproved);
+    assert_eq!(status(&view).claims.has_successor, Disproved);
 }
 
 #[test]
 fn a_node_without_a_raft_log_lists_only_the_members_that_it_has_heard_of() {
     use packmaster_proto::control::{ControlState, PeerView};
 
-    use crate::admin::status::{report, report_with_configured_members};
+    use crate::admin::status::status_with_configured_members;
 
     let mut view = cluster(5);
     view.own = NodeId(1);
@@ -125,13 +125,13 @@ fn a_node_without_a_raft_log_lists_only_the_members_that_it_has_heard_of() {
     view.heard.retain(|id, _| id.0 <= 2);
     *edit(&mut view, 1) = Beat { rejoins: true, ..Beat::default() };
     edit(&mut view, 2).views = vec![PeerView { node: 4, ..PeerView::default() }];
-    let told = report(&view);
-    let names = Vec::from_iter(told.status.nodes.iter().map(|node| node.name.as_str()));
+    let told = status(&view);
+    let names = Vec::from_iter(told.nodes.iter().map(|node| node.name.as_str()));
     assert_eq!(names, ["n1", "n2", "n4"]);
     let text = crate::admin::render::render_full_status(&told);
     assert!(text.contains("master unknown") && !text.contains("n3"), "{text}");
 
-    let all = report_with_configured_members(&view).status;
+    let all = status_with_configured_members(&view);
     let known =
         crate::datadir::survivor::survivor_from_status("db1", &all).cluster_knowledge.unwrap();
     assert_eq!(

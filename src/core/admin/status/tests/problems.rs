@@ -173,7 +173,7 @@ fn the_check_fails_and_says_why_although_the_verdict_is_healthy() {
         );
         assert!(problem.advice.contains("  # "), "{problem:?}");
         assert_eq!(status.next.first(), Some(&problem.advice), "{code}");
-        let text = render::short_status(&super::report(&view));
+        let text = render::short_status(&super::status(&view));
         assert!(text.starts_with("Healthy but NEEDS ATTENTION"), "{text}");
         assert!(text.contains(&format!(" {code}: ")), "{text}");
     }
@@ -262,15 +262,8 @@ fn other_versions_are_understood() {
     archive(&mut view).error = "refused".into();
     let mut json = serde_json::to_value(status(&view)).unwrap();
     json["problems"][0]["severity"] = "dire".into();
-    let newer: Status = serde_json::from_value(json.clone()).unwrap();
+    let newer: Status = serde_json::from_value(json).unwrap();
     assert_eq!(newer.problems[0].severity, Severity::Warning);
-
-    json.as_object_mut().unwrap().remove("problems");
-    let mut older: Status = serde_json::from_value(json).unwrap();
-    older.next.clear();
-    older.derive_problems_for_old_node();
-    assert_eq!(older.problems, status(&view).problems);
-    assert_eq!(older.next, status(&view).next);
 }
 
 #[test]

@@ -22,7 +22,7 @@ fn hanging(units: [&str; 3]) -> ClusterView {
 
 #[test]
 fn a_restart_cannot_hit_another_member() {
-    let command = |units| report(&hanging(units)).steps[0].command.clone();
+    let command = |units| status(&hanging(units)).steps[0].command.clone();
     assert_eq!(command(["shop-n1", "shop-n2", "shop-n3"]), "systemctl restart shop-n3");
     let only_there = r#"test "$(uname -n)" = db3 &&"#;
     assert_eq!(command(["shop", "n2", "shop"]), format!("{only_there} systemctl restart shop"));
@@ -30,24 +30,21 @@ fn a_restart_cannot_hit_another_member() {
 }
 
 #[test]
-fn the_json_and_the_lines_of_an_older_node_give_the_same_steps() {
-    let sent = report(&hanging([""; 3]));
+fn the_json_gives_the_same_status_again() {
+    let sent = status(&hanging([""; 3]));
     assert_eq!(sent.steps[0].host.as_deref(), Some("host3"));
     let json = serde_json::to_value(&sent).unwrap();
-    let status: Status = serde_json::from_value(json.clone()).unwrap();
-    assert_eq!(StatusReport::new(status.clone(), &json), sent);
-    let older_json = serde_json::to_value(&status).unwrap();
-    assert_eq!(StatusReport::new(status, &older_json).steps, sent.steps);
+    assert_eq!(serde_json::from_value::<Status>(json).unwrap(), sent);
 }
 
 #[test]
 fn the_headline_names_the_host_and_is_not_repeated() {
-    let report = report(&hanging(["a", "b", "c"]));
+    let report = status(&hanging(["a", "b", "c"]));
     let headline = "DEGRADED, data is safe. Run on host3: systemctl restart c";
     assert_eq!(glance::headline(&report, 80), headline);
     let text = render::short_status(&report);
     assert!(text.starts_with(&format!("{headline}\nn1 is master, but n3")), "{text}");
-    assert!(report.status.summary.contains("Data is safe") && !text.contains("Data is safe"));
+    assert!(report.summary.contains("Data is safe") && !text.contains("Data is safe"));
 }
 
 #[test]

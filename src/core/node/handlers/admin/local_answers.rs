@@ -8,9 +8,9 @@ use packmaster_proto::control::{Beat, ControlState, OddityKind, PeerView};
 use prost::Message;
 
 use crate::admin::listings::config;
-use crate::admin::listings::new_files::generation_report;
+use crate::admin::listings::generations::generation_listing;
 use crate::admin::view::{ClusterView, LastBeat};
-use crate::admin::{data_reply, history_reply, refusal, report_reply, status};
+use crate::admin::{data_reply, history_reply, refusal, reply_with_status, status};
 use crate::delays::NEWCOMER_MS;
 use crate::failover::health::PeerLiveness;
 use crate::node::state::members::{
@@ -24,12 +24,12 @@ pub(super) fn answer_here(request: &AdminRequest, own: &Beat, cx: &Context) -> O
         Some(Verb::Status(asked)) => {
             let data = time::cluster_time(cx).unwrap_or_default().encode_to_vec().into();
             let view = cluster_view(own, cx);
-            let report = if asked.with_configured_members {
-                status::report_with_configured_members(&view)
+            let status = if asked.with_configured_members {
+                status::status_with_configured_members(&view)
             } else {
-                status::report(&view)
+                status::status(&view)
             };
-            Some(AdminReply { data, ..report_reply(request.id, report) })
+            Some(AdminReply { data, ..reply_with_status(request.id, status) })
         }
         Some(Verb::History(history)) => {
             let state = cx.control.to_protobuf();
@@ -41,7 +41,7 @@ pub(super) fn answer_here(request: &AdminRequest, own: &Beat, cx: &Context) -> O
             Some(data_reply(request.id, &config::show(cluster, &cx.control.to_protobuf(), keep)))
         }
         Some(Verb::Generations(_)) => {
-            Some(data_reply(request.id, &generation_report(&cluster_view(own, cx))))
+            Some(data_reply(request.id, &generation_listing(&cluster_view(own, cx))))
         }
         Some(_) => None,
         None => Some(refusal(

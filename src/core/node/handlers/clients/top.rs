@@ -9,8 +9,8 @@ use packmaster_proto::proxy::Ping;
 use serde::{Deserialize, Serialize};
 
 use crate::admin::listings::top::{
-    ActivityCounts, ActivityWithTurns, AwaitedClient, COUNT_MS_MAX, NodeActivityReport, ROWS_MAX,
-    TopClient, TopObject, WaitingClient, class_of,
+    ActivityCounts, AwaitedClient, COUNT_MS_MAX, NodeActivityReport, ROWS_MAX, TopClient,
+    TopObject, WaitingClient, class_of,
 };
 use crate::admin::{data_reply, refusal};
 use crate::durus::TurnWait;
@@ -154,6 +154,8 @@ impl DurusClientHandler {
             seconds: cx.now.since_ms(run.started_at) as f64 / 1000.0,
             connected: self.session_count() as u64,
             objects: busiest_objects(&activity, cx),
+            waiting_clients,
+            clients_waiting_for_disk,
             ..NodeActivityReport::default()
         };
         for (conn, client) in activity.counts_by_client {
@@ -178,12 +180,7 @@ impl DurusClientHandler {
         let mut awaited_clients = Vec::from_iter(run.waits_by_client.into_iter().map(awaited));
         awaited_clients.sort_by_key(|client| Reverse(client.total_wait_us));
         awaited_clients.truncate(ROWS_MAX);
-        let top = ActivityWithTurns {
-            activity: top,
-            awaited_clients,
-            waiting_clients,
-            clients_waiting_for_disk,
-        };
+        top.awaited_clients = awaited_clients;
         for (request, id) in run.waiting_requests {
             cx.answer_request(request, data_reply(id, &top));
         }
