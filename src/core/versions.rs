@@ -2,7 +2,7 @@
 //!
 //! A program speaks a range of protocol versions, and names both ends in its hello. Both sides use the newest version
 //! that they share. A release still speaks the newest protocol of the release before it, so nodes can be upgraded one
-//! at a time.
+//! at a time. Older releases speak that protocol too, but lack messages that this one relies on, and so are refused.
 //!
 //! The data directory has one format number, in `identity.toml`. A version that changes any file in a way that earlier
 //! ones cannot read raises that number first. So a node refuses such a directory, and does not take its other files for
@@ -18,6 +18,8 @@ use crate::admin::render::shell::printable;
 
 /// The version of this program.
 pub const PROGRAM_VERSION: &str = env!("CARGO_PKG_VERSION");
+/// The oldest release that this program talks to.
+const OLDEST_PEER: Release = Release(0, 9);
 /// The protocol versions that this program speaks.
 pub const PROTOCOLS: ProtocolVersionRange = ProtocolVersionRange { oldest: 1, newest: 1 };
 /// The newest format of a data directory that this program can use, and the one that it writes.
@@ -52,17 +54,22 @@ impl fmt::Display for ProtocolVersionRange {
     }
 }
 
-/// The other side of a connection shares no protocol version with this program. The message has no subject: the caller
-/// puts "it", or that side's address, before it.
+/// This program cannot talk to the other side of a connection. Both sides show the message.
 #[derive(Debug, PartialEq, thiserror::Error)]
-#[error(
-    "runs packmaster {program} with {theirs}, and packmaster {PROGRAM_VERSION} uses {PROTOCOLS}. Versions may differ \
-     by one release: install the version of the cluster's nodes, which `packmaster ctl upgrade check` shows on their \
-     hosts"
-)]
-pub struct NoSharedProtocol {
-    program: String,
-    theirs: ProtocolVersionRange,
+pub enum VersionMismatch {
+    /// The other side runs this version, which is before `OLDEST_PEER`.
+    #[error(
+        "packmaster {0} is too old for packmaster {PROGRAM_VERSION}. Upgrade all nodes and proxies one release at a \
+         time, with {OLDEST_PEER} before {PROGRAM_VERSION}. Or stop all of them, and start them with {PROGRAM_VERSION}"
+    )]
+    TooOld(String),
+    /// The other side runs this version, with these protocols.
+    #[error(
+        "packmaster {0} with {1} cannot talk to packmaster {PROGRAM_VERSION} with {PROTOCOLS}. Versions may differ by \
+         one release: install the version of the cluster's nodes, which `packmaster ctl upgrade check` shows on their \
+         hosts"
+    )]
+    NoSharedProtocol(String, ProtocolVersionRange),
 }
 
 /// A hello with the versions of this program, and nothing else.
@@ -77,19 +84,20 @@ pub fn hello() -> Hello {
 }
 
 /// The protocol version of a connection on which the other side has sent this hello.
-pub fn negotiate(hello: &Hello) -> Result<u32, NoSharedProtocol> {
+pub fn negotiate(hello: &Hello) -> Result<u32, VersionMismatch> {
+    // A node does not tell its version to a caller that it has not authenticated. Its refusal is the answer then.
+    let is_withheld = hello.program_version.is_empty() && !hello.refused.is_empty();
+    let version = if is_withheld { "of an unknown version".to_owned() } else { release_of(hello) };
     let oldest = hello.protocol_version;
     let theirs = ProtocolVersionRange { oldest, newest: hello.protocol_newest.max(oldest) };
-    PROTOCOLS.shared_with(theirs).ok_or_else(|| {
-        let program = match hello.program_version.as_str() {
-            "" => "of an unknown version".to_owned(),
-            _ => release_of(hello),
-        };
-        NoSharedProtocol { program, theirs }
-    })
+    match PROTOCOLS.shared_with(theirs) {
+        None => Err(VersionMismatch::NoSharedProtocol(version, theirs)),
+        Some(protocol) if is_withheld || Release::of(&version) >= Some(OLDEST_PEER) => Ok(protocol),
+        Some(_) => Err(VersionMismatch::TooOld(version)),
+    }
 }
 
-/// The version of the program that has sent this hello, fit for a message.
+/// The version of the program that has sent this hello, fit for a message. The first release names none.
 pub fn release_of(hello: &Hello) -> String {
     match hello.program_version.as_str() {
         "" => "0.1.0".to_owned(),
@@ -106,6 +114,12 @@ impl Release {
     pub fn of(version: &str) -> Option<Release> {
         let mut numbers = version.split('.').map(str::parse);
         Some(Release(numbers.next()?.ok()?, numbers.next()?.ok()?))
+    }
+}
+
+impl fmt::Display for Release {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}.0", self.0, self.1)
     }
 }
 
@@ -149,8 +163,21 @@ mod tests {
     }
 
     #[test]
-    fn a_hello_of_the_first_release_names_one_version() {
-        assert_eq!(negotiate(&Hello { protocol_version: 1, ..Hello::default() }), Ok(1));
+    fn releases_before_the_previous_one_are_refused() {
+        let of = |version: &str| negotiate(&Hello { program_version: version.into(), ..hello() });
+        for version in ["0.9.0", "0.9.3", PROGRAM_VERSION, "0.100.0", "1.0.0"] {
+            assert_eq!(of(version), Ok(1), "{version}");
+        }
+        for (version, named) in [("0.8.9", "0.8.9"), ("0.2.0", "0.2.0"), ("", "0.1.0"), ("x", "x")]
+        {
+            assert_eq!(of(version), Err(VersionMismatch::TooOld(named.into())));
+        }
         assert!(negotiate(&Hello::default()).is_err());
+    }
+
+    #[test]
+    fn a_refusal_without_a_version_is_not_taken_for_an_old_release() {
+        let refusal = Hello { program_version: String::new(), refused: "no TLS".into(), ..hello() };
+        assert_eq!(negotiate(&refusal), Ok(1));
     }
 }

@@ -43,13 +43,12 @@ struct Attack {
 
 fn hello(node: u64) -> Hello {
     Hello {
-        protocol_version: 1,
         cluster: "test".into(),
         node,
         boot: 77,
         disk_uuid: vec![7; 16].into(),
         lane: Lane::Control.into(),
-        ..Hello::default()
+        ..packmaster_core::versions::hello()
     }
 }
 

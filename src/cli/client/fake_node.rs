@@ -37,8 +37,7 @@ fn serve(mut stream: TcpStream, answer: &mut impl FnMut(AdminRequest) -> Option<
     let Ok(hello) = receive::<Hello>(&mut stream) else { return };
     assert_eq!((hello.protocol_version, hello.node, hello.cluster.as_str()), (1, 0, ""));
     let boot = stream.local_addr().unwrap().port().into();
-    let ours =
-        Hello { protocol_version: 1, node: 1, boot, cluster: "c".into(), ..Default::default() };
+    let ours = Hello { node: 1, boot, cluster: "c".into(), ..packmaster_core::versions::hello() };
     if send(&mut stream, &ours).is_err() {
         return;
     }

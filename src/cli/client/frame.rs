@@ -2,7 +2,7 @@
 
 use std::io::{ErrorKind, Read, Write};
 
-use packmaster_core::versions::NoSharedProtocol;
+use packmaster_core::versions::VersionMismatch;
 use packmaster_server::security::explain;
 use prost::Message;
 
@@ -21,7 +21,7 @@ pub(crate) enum ConnectionError {
     #[error("closed the connection")]
     Closed,
     #[error(transparent)]
-    Version(#[from] NoSharedProtocol),
+    Version(#[from] VersionMismatch),
     #[error("sent a message of {0} bytes: this is not a packmaster node")]
     TooLong(usize),
     #[error("sent invalid data: this is not a packmaster node")]

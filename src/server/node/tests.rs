@@ -405,7 +405,7 @@ fn an_administrator_is_answered() {
 
 fn ask(node: &Node) {
     let mut tool = node.peer_port();
-    send(&mut tool, &Hello { protocol_version: 1, ..Hello::default() });
+    send(&mut tool, &packmaster_core::versions::hello());
     let hello: Hello = receive(&mut tool);
     assert_eq!((hello.cluster.as_str(), hello.node), ("test", 1));
     for id in [5, 6] {

@@ -173,14 +173,12 @@ impl Dialer {
             return Err(LinkDownReason::Unreachable(STARTING_REFUSAL.to_owned()));
         }
         let opened = match answer {
-            Ok(Some(hello)) if let Err(why) = versions::negotiate(&hello) => Err(format!("it {why}")),
+            Ok(Some(hello)) if let Err(why) = versions::negotiate(&hello) => Err(why.to_string()),
             Ok(Some(hello)) if hello.needs_tls => Err("it requires TLS: run `packmaster invite --proxy` on a node's \
                 host. If the cluster was configured by hand, issue a certificate with `packmaster cert proxy NAME`, \
                 and name its directory with --tls".into()),
             Ok(Some(hello)) if !hello.refused.is_empty() =>
                 Err(format!("it refuses this proxy: {}", printable(&hello.refused))),
-            Ok(Some(hello)) if !hello.proxy => Err("its version does not support proxies: upgrade all nodes \
-                first".into()),
             Ok(Some(hello)) => Ok((frames, hello)),
             Err(FrameError::Io(error)) => Err(explain(&error).unwrap_or_else(|| NO_NODE_ANSWERS_MESSAGE.into())),
             Ok(None) | Err(_) => Err(NO_NODE_ANSWERS_MESSAGE.into()),

@@ -44,7 +44,7 @@ fn send(stream: &mut impl Write, message: &impl prost::Message) {
 }
 
 fn greet_as_proxy(stream: &mut (impl Read + Write)) -> Hello {
-    send(stream, &Hello { protocol_version: 1, proxy: true, ..Hello::default() });
+    send(stream, &Hello { proxy: true, ..packmaster_core::versions::hello() });
     let mut len = [0; 4];
     stream.read_exact(&mut len).unwrap();
     let mut answer = vec![0; u32::from_be_bytes(len) as usize];

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 
-use cluster_tests::binary::{PREVIOUS, RELEASE_0_3, packmaster, release};
+use cluster_tests::binary::{PREVIOUS, RELEASE_0_3, RELEASE_0_8, packmaster, release};
 use cluster_tests::fixture::print;
 use cluster_tests::wait;
 
@@ -133,6 +133,51 @@ fn long_run_the_directories_and_tokens_of_release_0_3_keep_working() {
     invitations.check_revocation(&hosts);
     writers.wait_for_commits();
     hosts.check(writers, 0, "--port=2972");
+}
+
+/// Two of three nodes skip a release. What is left behind is refused until it is upgraded too.
+#[test]
+#[ignore = "the long run"]
+fn long_run_a_node_a_proxy_and_a_ctl_of_release_0_8_are_refused() {
+    const REFUSAL: &str = "packmaster 0.8.0 is too old for packmaster";
+    let Some(mut hosts) = hosts_with(RELEASE_0_8) else { return };
+    let ([first, second, third], proxy) = (hosts.three_nodes_with_shipped_timing(), hosts.proxy(0));
+    let writers = hosts.writers(APP, "w");
+    install(&hosts, &packmaster());
+    hosts.refuses(0, "packmaster status", REFUSAL);
+    first.stop();
+    second.stop();
+    let _upgraded = [0, 1].map(|host| start_node(&mut hosts, host));
+    hosts.wait_until(0, "the refusal of n3", |status| {
+        status.master.is_some()
+            && !status.nodes[2].answering
+            && status.problems.iter().any(|problem| problem.text.contains(REFUSAL))
+    });
+    third.wait_for_text(REFUSAL);
+    proxy.wait_for_text(REFUSAL);
+    let old = release(RELEASE_0_8).unwrap();
+    hosts.refuses(0, &format!("'{}' status", old.display()), REFUSAL);
+
+    third.stop();
+    proxy.stop();
+    let _rest = [hosts.start(2, JOIN), hosts.start(APP, JOIN)];
+    hosts.wait_healthy(0, 3);
+    writers.wait_for_commits();
+    hosts.check(writers, 2, "--port=2972");
+}
+
+#[test]
+#[ignore = "the long run"]
+fn long_run_a_host_with_release_0_8_joins_only_after_its_upgrade() {
+    let Some(mut hosts) = hosts_with(RELEASE_0_8) else { return };
+    install(&hosts, &packmaster());
+    let _first = hosts.serve();
+    let join = hosts.type_in(0, "packmaster invite");
+    install(&hosts, &release(RELEASE_0_8).unwrap());
+    hosts.start(1, &join).wait_for_text("packmaster 0.8.0 is too old for packmaster");
+    install(&hosts, &packmaster());
+    hosts.wait_healthy(0, 1);
+    hosts.start(1, &join).wait_for_text("as a voter, and is in sync");
 }
 
 /// From n1 to n2, as the guide of 0.3.0 says.

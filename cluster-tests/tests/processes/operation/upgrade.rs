@@ -208,5 +208,5 @@ fn ctl_names_the_version_of_a_node_that_is_too_new() {
         ctl.args(["ctl", "status", "--timeout", "2s", "--node", &address]).output_in_time();
     let output = output.expect("run ctl");
     let said = String::from_utf8_lossy(&output.stderr);
-    assert!(!output.status.success() && said.contains("runs packmaster 9.0.0"), "{said}");
+    assert!(!output.status.success() && said.contains("packmaster 9.0.0 with"), "{said}");
 }

@@ -25,9 +25,7 @@ fn connect(cluster: &Cluster, to: usize) -> TcpStream {
 /// The hello with which a node introduces itself.
 fn identity(cluster: &Cluster, of: usize) -> Hello {
     let mut stream = connect(cluster, of);
-    stream
-        .write_all(&frame(&Hello { protocol_version: 1, ..Hello::default() }))
-        .expect("send a hello");
+    stream.write_all(&frame(&packmaster_core::versions::hello())).expect("send a hello");
     let mut len = [0; 4];
     stream.read_exact(&mut len).expect("read the length of the answer");
     let mut bytes = vec![0; u32::from_be_bytes(len) as usize];

@@ -87,13 +87,12 @@ fn for_durus(seed: u64) -> Vec<Nonsense> {
 
 fn hello() -> Hello {
     Hello {
-        protocol_version: 1,
         cluster: "test".to_string(),
         node: 0,
         boot: 1,
         disk_uuid: vec![7; 16].into(),
         lane: Lane::Control as i32,
-        ..Hello::default()
+        ..packmaster_core::versions::hello()
     }
 }
 

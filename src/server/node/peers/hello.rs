@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use packmaster_core::admin::render::shell::printable;
 use packmaster_core::types::{BootId, NodeId};
-use packmaster_core::versions::{self, NoSharedProtocol};
+use packmaster_core::versions::{self, VersionMismatch};
 use packmaster_proto::control::{self, Hello, Lane};
 
 use super::address_book::{self, AddressBook};
@@ -58,8 +58,8 @@ pub enum PeerKind {
 /// Why the other side of a connection is refused. "It" in the texts is that side.
 #[derive(Debug, PartialEq, thiserror::Error)]
 pub enum HelloError {
-    #[error("it {0}")]
-    Version(NoSharedProtocol),
+    #[error(transparent)]
+    Version(VersionMismatch),
     #[error("it belongs to cluster {theirs:?}, but this node to {ours:?}")]
     OtherCluster { theirs: String, ours: String },
     #[error(
@@ -299,7 +299,7 @@ mod tests {
         let hello = two.hello(Lane::Live);
         let peer = PeerKind::Peer { node: NodeId(2), lane: Lane::Live, disk_uuid: [7; 16] };
         assert_eq!(one.admit(&hello, &book), Ok(peer));
-        let tool = Hello { protocol_version: 1, ..Hello::default() };
+        let tool = versions::hello();
         assert_eq!(one.admit(&tool, &book), Ok(PeerKind::Admin));
 
         let wrong = [
