@@ -18,11 +18,6 @@ impl Replacements {
             || self.disks_of(node).any(|former| former.index > applied && is_meant(former))
     }
 
-    /// Whether `disk` is known to be a former disk of `node`.
-    pub fn was_disk_of(&self, node: impl Into<u64>, disk: &[u8]) -> bool {
-        self.disks_of(node).any(|former| former.disk_uuid == disk)
-    }
-
     /// Whether `node` has had another disk, or the record is too short to tell.
     pub fn may_concern(&self, node: impl Into<u64>) -> bool {
         self.complete_after > 0 || self.disks_of(node).next().is_some()

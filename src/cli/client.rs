@@ -24,7 +24,6 @@ pub(crate) use frame::{receive, receive_frame_or_eof, send};
 use greeting::GreetingRace;
 pub(crate) use greeting::{GreetingError, exchange_hellos, greet};
 use packmaster_core::admin::listings::history::History;
-use packmaster_core::admin::model::sentences::refusal_code;
 use packmaster_core::admin::model::words::NodeRole;
 use packmaster_core::admin::model::{Status, Verdict};
 use packmaster_core::admin::problems::DISK_SLOW_CODE;
@@ -59,6 +58,8 @@ const SLOW_DISK_EXTRA_TIMEOUT: Duration = Duration::from_millis(24 * SYNC_MS_MAX
 pub struct Client {
     node_addresses: Vec<String>,
     timeout: Duration,
+    /// The user has given `timeout`.
+    is_timeout_chosen: bool,
     /// `OTHER_STATUSES_TIMEOUT`, except in tests, which must not depend on speed.
     other_statuses_timeout: Duration,
     /// Who sends the requests, for nodes without TLS. Other nodes take the name from the certificate.
@@ -95,6 +96,7 @@ impl Client {
         Client {
             node_addresses,
             timeout,
+            is_timeout_chosen: false,
             other_statuses_timeout: OTHER_STATUSES_TIMEOUT,
             asked_by: user_at_host(),
             credentials: Credentials::default(),
@@ -172,6 +174,16 @@ impl Client {
         }
     }
 
+    /// Takes the value of `--timeout`, if there is one.
+    pub(super) fn with_chosen_timeout(self, chosen: Option<Duration>) -> Client {
+        let timeout = chosen.unwrap_or(self.timeout);
+        Client { timeout, is_timeout_chosen: chosen.is_some(), ..self }
+    }
+
+    pub(super) fn is_timeout_chosen(&self) -> bool {
+        self.is_timeout_chosen
+    }
+
     pub(super) fn with_timeout(self, timeout: Duration) -> Client {
         Client { timeout, ..self }
     }
@@ -218,7 +230,7 @@ impl Client {
         let mut on_wait = Some(on_wait);
         loop {
             let reply = self.send_with_election_retry(verb.clone(), true)?;
-            if refusal_code(&reply) != RefusalCode::Measuring {
+            if reply.refusal_code() != RefusalCode::Measuring {
                 return require_success(reply);
             }
             if let Some(on_wait) = on_wait.take() {
@@ -248,7 +260,7 @@ impl Client {
         let began = Instant::now();
         loop {
             let reply = self.send_to_any_node(verb.clone(), is_change)?;
-            let patience = match refusal_code(&reply) {
+            let patience = match reply.refusal_code() {
                 RefusalCode::Election => self.timeout.min(ELECTION_RETRY_TIMEOUT),
                 RefusalCode::Measuring => self.timeout,
                 _ => return Ok(reply),
@@ -266,7 +278,7 @@ impl Client {
         decode_status(&self.best_status(STATUS_WITH_ALL_MEMBERS)?)
     }
 
-    /// The cluster's wall clock time in microseconds. `None` if no node answers, or the node has version 0.3.0.
+    /// The cluster's wall clock time in microseconds. `None` if no node answers.
     pub(crate) fn cluster_time_us(&self) -> Option<u64> {
         let reply = self.look(Verb::Status(admin::Status::default())).ok()?;
         let time = <admin::ClusterTime as prost::Message>::decode(reply.data).ok()?;
@@ -365,7 +377,7 @@ impl Client {
                     redirection.get_or_insert(reply);
                 }
                 Ok(reply) => {
-                    if refusal_code(&reply) == admin::RefusalCode::RoleTooLow {
+                    if reply.refusal_code() == admin::RefusalCode::RoleTooLow {
                         suggest_sudo_if_local(&node);
                     }
                     return Ok(reply);

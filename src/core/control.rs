@@ -78,8 +78,8 @@ pub use members::{MEMBERS_MAX, PROVISIONAL_ID_MIN};
 pub(crate) use pack_obstacle::PackObstacle;
 pub(crate) use proxies::PROXIES_MAX;
 pub(crate) use refusal::CommandRefusal;
-pub use refusal::{ELECTION_REFUSALS, Refusal};
-pub(crate) use refusal::{NO_MASTER, NO_SUCCESSOR, TOO_FEW_IN_SYNC};
+pub(crate) use refusal::NO_MASTER;
+pub use refusal::Refusal;
 pub use requester::Requester;
 pub use rescue::{disk_uuid_after_rescue, is_successor};
 pub use settings::{

@@ -57,8 +57,6 @@ pub const ROUND_TRIP_MS_MAX: u64 = 500;
 pub const CAMPAIGN_STEP_MS: u64 = 30;
 /// A Raft leader whose disk is stuck asks another node to lead; it asks again after this long.
 pub const YIELD_AGAIN_MS: u64 = 500;
-/// Pause between attempts to hand over Raft leadership because a 0.2.0 member does not know the leader's disk yet.
-pub const LEADER_HANDOVER_AGAIN_MS: u64 = 2000;
 /// During an election, Raft's commit index waits this long for the next entry before it gets a record of its own.
 pub const COMMIT_INDEX_WAIT_MS: u64 = 2000;
 /// The controller runs after every event that concerns it, and at least this often.

@@ -24,6 +24,7 @@ pub use state::local_file::FETCH_BYTES_MAX;
 pub use state::local_file::FOLLOW_BYTES;
 pub use state::setup::Setup;
 
-pub use crate::admin::model::sentences::REMOVED;
+pub use self::state::io::ExitCause;
+pub use self::state::members::REMOVED;
 pub use crate::failover::controller::Timing;
 pub use crate::storage::task::FIRST;

@@ -55,6 +55,7 @@ pub use self::status::{CacheStatus, NO_MAJORITY, NodeStatus, Status, SyncStatus}
 use crate::admin::data_reply;
 use crate::delays::{LOAD_AGAIN_MS, PING_EVERY_MS, RetryTimer, STOP_PATIENCE_MS};
 use crate::durus::{CloseReason, Limits, RequestToMaster, SessionAction, Sessions};
+use crate::node::ExitCause;
 pub use crate::node::io::{LOADED_WINDOW_BYTES, LOADS_MAX};
 use crate::node::{Action, Input, StartupQueue};
 use crate::replication::requests::ReplyEnvelope;
@@ -73,8 +74,6 @@ pub struct Setup {
     pub limits: Limits,
     /// Memory for cached records; 0: there is no cache.
     pub cache_bytes_max: u64,
-    /// Whether the proxy fetches objects into the cache that a client will probably ask for.
-    pub fetches_ahead: bool,
     /// Longer records come from the node in pieces, so that they hold up no other client; 0: they come whole.
     pub piece_bytes: u32,
     /// Number of oids that the proxy requests at a time, up to `durus::BLOCK_OIDS_MAX`.
@@ -178,7 +177,7 @@ impl Proxy {
             rollback_probe: None,
             given_up_epoch: None,
             is_refused_by_other_cluster: false,
-            cache: ProxyRecordCache::new(setup.cache_bytes_max, setup.fetches_ahead),
+            cache: ProxyRecordCache::new(setup.cache_bytes_max),
             sync_confirmer: SyncConfirmer::default(),
             forwarded_sync_count: 0,
             staleness_tracker: StalenessTracker::default(),
@@ -533,7 +532,7 @@ impl Proxy {
 
     fn exit_with_reason(&mut self, reason: &str) {
         self.lifecycle = ProxyLifecycle::Ended;
-        self.actions.push(Action::Exit { reason: reason.to_owned(), failed: false });
+        self.actions.push(Action::Exit { reason: reason.to_owned(), cause: ExitCause::Stopped });
     }
 }
 

@@ -37,7 +37,7 @@ mod mem;
 pub(crate) mod test_disk;
 
 pub(crate) use driver::is_heartbeat_or_its_answer;
-pub use driver::{BUSY, Driver, asks_for_vote};
+pub use driver::{Driver, asks_for_vote};
 pub(crate) use driver::{DriverError, HEARTBEAT_MESSAGE_TYPE, RaftOutput};
 pub(crate) use log::SYNCS_PER_RECORD;
 pub use log::{OpenedLogContent, RaftLog, RaftLogError};

@@ -72,8 +72,7 @@ pub trait Source: Send {
     /// until the next call.
     fn files(&mut self) -> Result<Vec<FileOffer>, SourceError>;
 
-    /// What the source has reported about its database with the last list of files. None if the source is not a node,
-    /// or runs version 0.2.0.
+    /// What the source has reported about its database with the last list of files. None if the source is not a node.
     fn provenance(&self) -> Option<Provenance> {
         None
     }

@@ -72,15 +72,9 @@ pub struct Options {
     pub pulses: bool,
     /// The run ends with a time in which nothing happens (`world::idle`).
     pub ends_idle: bool,
-    /// The pulses have a newer version than in 0.2.0, so nodes probe a silent master.
-    pub asks_master: bool,
-    /// Nodes and proxies assess their peers by progress. Otherwise they use heartbeats alone, as in 0.3.0.
-    pub judges_progress: bool,
     /// The faults include obstacles, which stop data and let heartbeats pass.
     pub obstacles: bool,
     pub hindrance: Option<StallScenario>,
-    /// Proxies prefetch objects, and receive long records in pieces.
-    pub fetches_ahead: bool,
     /// A load balancer queries the nodes during a pack, and while some are cut off.
     pub cuts: bool,
     /// The second node runs a version that knows only the first level of commands.
@@ -291,11 +285,8 @@ impl Default for Options {
             records: false,
             pulses: false,
             ends_idle: false,
-            asks_master: false,
-            judges_progress: false,
             obstacles: false,
             hindrance: None,
-            fetches_ahead: false,
             cuts: false,
             older_version: false,
             clients: 4,
@@ -500,24 +491,14 @@ impl Options {
         Options { pulses: true, faults: false, faults_ms: 2000, last_pack_permille: 0, ..usual }
     }
 
-    /// Like `with_stalls`, and a silent master is probed.
-    pub fn with_questions() -> Options {
-        Options { asks_master: true, ..Options::with_stalls() }
-    }
-
     /// Pulses and no faults, and at the end no clients.
     pub fn with_idleness() -> Options {
-        Options { ends_idle: true, ..Options::with_questions() }
+        Options { ends_idle: true, ..Options::with_stalls() }
     }
 
     /// No faults except this hindrance at the end.
     pub fn with_hindrance(hindrance: StallScenario) -> Options {
-        Options {
-            judges_progress: true,
-            hindrance: Some(hindrance),
-            faults_ms: 500,
-            ..Options::with_questions()
-        }
+        Options { hindrance: Some(hindrance), faults_ms: 500, ..Options::with_stalls() }
     }
 
     /// No faults except that syncs and round trips become slow at the end, and the master fails.
@@ -528,7 +509,7 @@ impl Options {
     /// Obstacles, and few enough other faults that they can last.
     pub fn with_obstacles() -> Options {
         let usual = Options { every_us: Some(2_000_000), faults_ms: 12_000, ..Options::default() };
-        Options { judges_progress: true, obstacles: true, pulses: true, asks_master: true, ..usual }
+        Options { obstacles: true, pulses: true, ..usual }
     }
 
     /// All nodes often stop together, and then all their files are damaged.
@@ -568,7 +549,6 @@ impl Options {
                 large_permille: 0,
                 ..ThroughputLimits::FAST
             }),
-            judges_progress: job == SlowJob::Imports,
             wait_max_ms: if job.has_long_turns() { 60_000 } else { Options::default().wait_max_ms },
             proxies: if matches!(job, SlowJob::Reports | SlowJob::Dies | SlowJob::HasMovingProxy) {
                 2
@@ -631,8 +611,6 @@ impl Options {
             spares: usize::from(work == BusyWork::Join),
             physics: Some(ThroughputLimits { disk, large_permille: 0, ..ThroughputLimits::FAST }),
             pulses: true,
-            asks_master: true,
-            judges_progress: true,
             clients: 2,
             faults: false,
             faults_ms: 1000,
@@ -771,17 +749,9 @@ impl Options {
             },
             _ => Options { obstacles: seed % 8 == 2, ..Options::of_seed(seed) },
         };
-        let options = Options {
-            judges_progress: options.judges_progress || !seed.is_multiple_of(7),
-            ..options
-        };
-        // In a third of the seeds, these features behave as in 0.2.0.
-        let is_new = !seed.is_multiple_of(3);
         let computed_values = seed % 5 < 2;
         let max_staleness_us = (seed % 11 < 3).then_some(10_000 << (seed % 11 * 3));
         Options {
-            asks_master: is_new,
-            fetches_ahead: is_new,
             computed_values,
             max_staleness_us,
             snapshot_reads_ms: (seed % 13 < 5).then_some(20 << (seed % 13 * 2)),

@@ -121,7 +121,6 @@ fn around_one_hardship(rng: &mut Rng) -> Vec<Options> {
         Options::with_idleness(),
         Options::with_late_beats(),
         Options::with_only_node(),
-        Options::with_questions(),
         Options::with_return_to_single_node(),
         Options::with_stalls(),
         Options::with_starving(),

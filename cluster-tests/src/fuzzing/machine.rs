@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use packmaster_core::durus::Limits;
+use packmaster_core::node::ExitCause;
 use packmaster_core::node::{Action, Core, Input, Setup, StartError, Timing, start};
 use packmaster_core::pack::{Job, JobStepResult};
 use packmaster_core::raft::RaftLog;
@@ -226,7 +227,9 @@ impl Machine {
                 }
             }
             Action::JobRates(_) | Action::Free(_) | Action::Connect { .. } => {}
-            Action::Exit { reason, failed } => self.exit = Some((reason, failed)),
+            Action::Exit { reason, cause } => {
+                self.exit = Some((reason, cause == ExitCause::Failed))
+            }
             Action::StartAgain { reason } => self.exit = Some((reason, false)),
         }
     }

@@ -14,6 +14,8 @@ use packmaster_server::security::{PemFilePaths, TlsOption};
 
 use crate::client::{Client, host, is_unix_socket};
 
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// The arguments that name a database.
 pub(super) const NAMING_OPTIONS: [&str; 4] = ["--node", "--nodes", "--config", "--data"];
 
@@ -35,9 +37,9 @@ pub(super) struct Options {
     #[arg(long, global = true, value_enum, default_value_t = OutputFormat::Table)]
     pub output: OutputFormat,
     /// How long to wait for an answer, such as 10s or 1m. While disks are slow, changes of the master or of
-    /// certificates get 1m more
-    #[arg(long, global = true, default_value = "10s", value_parser = parse::duration)]
-    timeout: Duration,
+    /// certificates get 1m more [default: 10s]
+    #[arg(long, global = true, value_parser = parse::duration)]
+    timeout: Option<Duration>,
     #[command(flatten)]
     pub tls: TlsOption,
 }
@@ -64,7 +66,8 @@ impl Options {
             // A failed renewal does no harm while the certificate is valid, and there is a warning in its last weeks.
             let _ = renew_if_due(&PemFilePaths::of_directory(directory));
         }
-        Ok(Client::new(node_addresses, self.timeout).with(self.tls.credentials()?))
+        let client = Client::new(node_addresses, DEFAULT_TIMEOUT).with_chosen_timeout(self.timeout);
+        Ok(client.with(self.tls.credentials()?))
     }
 
     /// Whether the command looks for a node on this host.

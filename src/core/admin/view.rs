@@ -9,7 +9,6 @@ use packmaster_proto::control::{
 };
 
 use super::model::NodeAnomalyStatus;
-use super::model::sentences;
 use crate::control::Role;
 use crate::policy::catch_up::CatchUp;
 use crate::policy::commit_space;
@@ -194,7 +193,7 @@ impl ClusterView {
 
     /// Why the answering node's connections to this member fail, if a process answers them.
     pub(super) fn own_turn_away_cause(&self, id: NodeId) -> Option<OddityKind> {
-        self.turn_away_report(self.own, id).map(sentences::connection_refusal_cause)
+        self.turn_away_report(self.own, id).map(Disbelief::cause)
     }
 
     /// Whether the member's port is closed, or its process runs on a disk that does not count.
@@ -280,10 +279,8 @@ impl ClusterView {
     /// Why the member `id` refuses the connections of the node that has made this report.
     pub(super) fn turn_away_cause(&self, id: NodeId, report: &NodeAnomalyStatus) -> OddityKind {
         let reporter = self.state.members.iter().find(|member| member.name == report.seen_by);
-        match reporter.and_then(|reporter| self.turn_away_report(NodeId(reporter.id), id)) {
-            Some(report) => sentences::connection_refusal_cause(report),
-            None => sentences::parse_connection_refusal(&report.what),
-        }
+        let sent = reporter.and_then(|reporter| self.turn_away_report(NodeId(reporter.id), id));
+        sent.map_or(OddityKind::TurnsAway, Disbelief::cause)
     }
 
     fn turn_away_report(&self, reporter: NodeId, about: NodeId) -> Option<&Disbelief> {

@@ -5,12 +5,6 @@ use super::settings::SettingError;
 use crate::next_step::{NextStep, ctl};
 
 pub(crate) const NO_MASTER: &str = "no master is serving";
-pub(crate) const TOO_FEW_IN_SYNC: &str = "too few nodes are in sync";
-pub(crate) const NO_SUCCESSOR: &str = "no node can take over";
-
-/// The first words of the refusals that an election can cause, until the slaves report that they are in sync again.
-/// They must not change: `ctl` and nodes of 0.4.0 have only these words, and no `RefusalCode`.
-pub const ELECTION_REFUSALS: [&str; 3] = [NO_MASTER, TOO_FEW_IN_SYNC, NO_SUCCESSOR];
 
 /// Why a command or a request of an administrator was refused: a sentence for the log and the screen.
 /// This is not an enum, since the core treats all refusals alike.

@@ -11,8 +11,7 @@
 //! registered, could hold the oid or still know the old object. The rest of earlier blocks may be used when all nodes
 //! have registered. If it was reserved before the last pack, it may include oids of dropped objects, and has to wait
 //! like holes. Oids of objects that an idle client still has in its cache are left out until that client has synced.
-//! Nodes and proxies of 0.3.0 do not report objects that a client has only a reference to. So while any client has not
-//! synced since the last pack, holes are used only if there are many.
+//! While any client has not synced since the last pack, holes are used only if there are many.
 //!
 //! The oids that sessions hold survive a change of the master, because their nodes register them with the new one
 //! before any other request. A proxy counts like a node in all of this.

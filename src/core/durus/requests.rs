@@ -81,7 +81,7 @@ pub enum CommitForm {
     Draft(TxDraft),
 }
 
-/// What the master must know of a commit to make room for it. Zeros come from a version before 0.7.0.
+/// What the master must know of a commit to make room for it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Announcement {
     pub session: u64,
@@ -101,12 +101,12 @@ impl ForwardedCommit {
 pub struct TurnGrant {
     /// The master's newest transaction. The client must be told of all changes up to it before it sends its data.
     pub seq: Seq,
-    /// The changes that the request has asked for. None if there are none or too many, or the master is older than
-    /// 0.5.0. The session then waits until `seq` is visible.
+    /// The changes that the request has asked for. None if there are none or too many. The session then
+    /// waits until `seq` is visible.
     pub tail: Option<UncommittedTail>,
     /// The share of the time does not suffice, so the attempt has no turn.
     pub is_declined: bool,
-    /// The master wants to be told how the data arrives. One before 0.9.0 does not.
+    /// The master wants to be told how the data arrives.
     pub is_for_transfer: bool,
 }
 
@@ -135,7 +135,7 @@ pub enum MasterAnswer {
     Oids(Vec<Oid>),
     Turn(TurnGrant),
     /// The commit or the request for a turn waits for the turn of another session. The real answer follows. Only a
-    /// request that names a `ClientThread` gets this, since older versions do not know it.
+    /// request that names a `ClientThread` gets this.
     StillWaiting,
     /// A root exists, and is committed at this seq or before. 0: no root exists, and no other client is creating one.
     Root(Seq),

@@ -42,11 +42,11 @@ pub struct StallTimeouts {
 }
 
 impl StallTimeouts {
-    /// The limits for this timing; None if stall detection is off. A longer limit for silence also applies to a stall.
-    pub fn of(timing: &Timing) -> Option<StallTimeouts> {
+    /// The limits for this timing. A longer limit for silence also applies to a stall.
+    pub fn of(timing: &Timing) -> StallTimeouts {
         let tick_ms = timing.beat_ms.max(timing.raft_tick_ms);
-        let stalled_ms = timing.stall_ms?.max(timing.silence_ms).max(10 * tick_ms);
-        Some(StallTimeouts { stalled_ms, suspected_after_ms: stalled_ms * 3 / 10 })
+        let stalled_ms = timing.stall_ms.max(timing.silence_ms).max(10 * tick_ms);
+        StallTimeouts { stalled_ms, suspected_after_ms: stalled_ms * 3 / 10 }
     }
 }
 
@@ -237,7 +237,7 @@ mod tests {
     impl Fixture {
         /// Returns whether the link is stalled after this time, in which short messages arrive on all lanes.
         fn is_stalled_after(&mut self, ms: u64, observed: &LinkCheckInput) -> bool {
-            let limits = StallTimeouts::of(&Timing::default()).unwrap();
+            let limits = StallTimeouts::of(&Timing::default());
             for _ in 0..ms / 100 {
                 self.now.mono_us += 100_000;
                 self.flow.advance_link_timers(PEER, observed, 100, limits, self.now);
@@ -298,6 +298,6 @@ mod tests {
     #[test]
     fn a_longer_limit_for_silence_wins() {
         let timing = Timing { silence_ms: 20_000, ..Timing::default() };
-        assert_eq!(StallTimeouts::of(&timing).unwrap().stalled_ms, 20_000);
+        assert_eq!(StallTimeouts::of(&timing).stalled_ms, 20_000);
     }
 }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::controller::{Controller, ControllerAction, ControllerView, member_name};
 use super::hold_down::ElectionRateLimiter;
-use crate::control::{AUTOMATIC, NO_SUCCESSOR, Refusal};
+use crate::control::{AUTOMATIC, Refusal};
 use crate::delays::{DRAIN_AGAIN_MS, IDLE_MS, PROPOSE_AGAIN_MS, RetryTimer, SCHEDULE_MISSED_MS};
 use crate::types::{NodeId, Now};
 
@@ -31,7 +31,7 @@ pub fn check_successor_for_drain(view: &ControllerView<'_>, node: NodeId) -> Res
     let fits = |id| view.is_free_of_maintenance(id) && view.catch_up(id).is_current();
     if is_master && view.best_in_sync(node, fits).is_none() {
         return Err(format!(
-            "{NO_SUCCESSOR} from {} now: a node must be current, and neither drained nor paused. See \
+            "no node can take over from {} now: a node must be current, and neither drained nor paused. See \
              `packmaster ctl status`",
             member_name(view, node)
         )

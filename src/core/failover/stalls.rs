@@ -65,7 +65,7 @@ impl Controller {
         master: NodeId,
         out: &mut Vec<ControllerAction>,
     ) -> bool {
-        let Some(limits) = StallTimeouts::of(view.timing) else { return false };
+        let limits = StallTimeouts::of(view.timing);
         let stalls = &mut self.stall_failover;
         let acknowledged = view.heartbeat(master).map_or(0, |beat| beat.acknowledged_seq);
         if acknowledged != stalls.acked_seq_and_changed_at.0 {

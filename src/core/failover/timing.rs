@@ -16,8 +16,8 @@ pub struct Timing {
     /// A master or Raft leader whose pulses have been punctual for this long is replaced sooner (`failover::silence`).
     /// None: never.
     pub silence_adapts_after_ms: Option<u64>,
-    /// A link that carries heartbeats but no data for this long is stalled (`failover::flow`). None: no detection.
-    pub stall_ms: Option<u64>,
+    /// A link that carries heartbeats but no data for this long is stalled (`failover::flow`).
+    pub stall_ms: u64,
     /// Length of a Raft tick.
     pub raft_tick_ms: u64,
     /// The first member waits this many ticks for a silent Raft leader before it starts an election, and each further
@@ -55,7 +55,7 @@ pub struct Timing {
 impl Timing {
     /// The limit for the master's silence during a pack that was interrupted before. None: the usual limits apply.
     pub(crate) fn silence_limit_during_pack_ms(&self, state: &State) -> Option<u64> {
-        if state.pack().is_none() || self.stall_ms.is_none() || mutant!(PackWithoutPatience) {
+        if state.pack().is_none() || mutant!(PackWithoutPatience) {
             return None;
         }
         let interruptions =
@@ -70,7 +70,7 @@ impl Default for Timing {
             beat_ms: 50,
             silence_ms: 500,
             silence_adapts_after_ms: Some(10_000),
-            stall_ms: Some(2500),
+            stall_ms: 2500,
             raft_tick_ms: 25,
             raft_election_ticks: 16,
             open_timeout_ms: 2000,

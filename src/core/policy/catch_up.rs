@@ -2,7 +2,7 @@
 //!
 //! Being in sync is a fact for safety, and holds at any distance. Whatever concerns waiting reads [`CatchUp`] instead:
 //! readiness, the claims, planned elections, changes of the members, and the sources of copies. Each node measures
-//! itself (`meter.rs`), and sends the result with its heartbeats. The receiver measures a node that sends none.
+//! itself (`meter.rs`), and sends the result with its heartbeats.
 
 mod meter;
 

@@ -49,7 +49,7 @@ pub fn decide_admission(
     if possible >= needed_after_election { Admission::Wait } else { Admission::Refuse }
 }
 
-/// Whether the node has space to extend its file to `end_offset`. A node before 0.5.0 does not say, and is assumed to.
+/// Whether the node has space to extend its file to `end_offset`. One that has not measured is assumed to.
 pub fn can_file_grow_to(beat: &Beat, end_offset: u64) -> bool {
     beat.space.is_none_or(|space| {
         !space.is_full && end_offset <= beat.file_bytes.saturating_add(space.commit_bytes)

@@ -28,7 +28,7 @@ pub(crate) fn least_needed_for_base(base_bytes: u64) -> u64 {
     needed_to_write_file(base_bytes.saturating_add(base_bytes / 16))
 }
 
-/// The node's report, if it has the sizes. That of 0.5.0 does not.
+/// The node's report, once it has measured its disk.
 pub(crate) fn reported_sizes(beat: &Beat) -> Option<SpaceReport> {
     beat.pack_space.filter(|space| space.capacity_bytes != 0)
 }
@@ -53,8 +53,7 @@ pub(crate) fn can_hold(beat: &Beat, file_bytes: u64) -> bool {
     capacity_bytes(beat) >= needed_to_write_file(file_bytes)
 }
 
-/// Whether the node is out of sync, and the master's file is too long for it. It then waits for a base. A node of
-/// 0.5.0 does not.
+/// Whether the node is out of sync, and the master's file is too long for it. It then waits for a base.
 pub(crate) fn is_waiting_for_base(beat: &Beat, master_file_bytes: u64) -> bool {
     !beat.in_step && reported_sizes(beat).is_some() && !can_hold(beat, master_file_bytes)
 }

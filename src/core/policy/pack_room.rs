@@ -185,14 +185,10 @@ impl Line {
         })
     }
 
-    /// Whether the commit that does this to the voters must wait. `has_old_leader`: a node of 0.5.0 leads Raft, and
-    /// starts no pack unless every voter has room.
-    pub fn holds_back(&self, voters: &[Voter], has_old_leader: bool, state: &State) -> bool {
-        let is_pack_coming = || {
-            FailedPacks::of(state).is_next_pack_awaited()
-                && !(has_old_leader && voters.iter().any(|voter| voter.room == Room::Lacking))
-        };
-        takes_room_of_majority(voters) && (self.is_packing || is_pack_coming())
+    /// Whether the commit that does this to the voters must wait.
+    pub fn holds_back(&self, voters: &[Voter], state: &State) -> bool {
+        takes_room_of_majority(voters)
+            && (self.is_packing || FailedPacks::of(state).is_next_pack_awaited())
     }
 }
 
@@ -262,14 +258,12 @@ mod tests {
         let mut fixture = ControllerFixture::new();
         let line = Line { sizes: FileSizes::default(), is_packing: false };
         let one_short = voters(&[Taken, Kept, Lacking], 0);
-        assert!(!line.holds_back(&one_short, true, &fixture.state));
-        assert!(line.holds_back(&voters(&[Taken, Kept, Kept], 0), true, &fixture.state));
         for _ in 0..FAILED_PACKS_MAX {
-            assert!(line.holds_back(&one_short, false, &fixture.state));
+            assert!(line.holds_back(&one_short, &fixture.state));
             fixture.start_pack();
             fixture.ok(Kind::PackCancel(PackCancel { generation: 2, ..PackCancel::default() }));
         }
-        assert!(!line.holds_back(&one_short, false, &fixture.state));
+        assert!(!line.holds_back(&one_short, &fixture.state));
     }
 
     /// A mark has found `live_mib` in 100 MiB, and the file has grown since.

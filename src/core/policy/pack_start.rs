@@ -10,7 +10,7 @@ use packmaster_proto::control::{Beat, DamageContent};
 
 use super::disk_space::{self, SpaceShortage};
 use super::{commit_space, eligible};
-use crate::control::{ElectionPhase, Member, NO_MASTER, Role, State, TOO_FEW_IN_SYNC};
+use crate::control::{ElectionPhase, Member, NO_MASTER, Role, State};
 use crate::replication::quorum::majority;
 use crate::types::{Generation, NodeId};
 
@@ -65,13 +65,10 @@ pub enum StartObstacle {
     Paused,
     #[error("there is no second copy: wait until {0} counts as a voter, or remove it")]
     SecondVoterAwaited(String),
-    #[error("{TOO_FEW_IN_SYNC}: only {in_sync} of {voters}; `packmaster ctl status` shows why")]
-    TooFewInSync { in_sync: usize, voters: usize },
     #[error(
-        "the files of {0} are damaged, and their packmaster version cannot pack a damaged file; see `packmaster ctl \
-         status`"
+        "too few nodes are in sync: only {in_sync} of {voters}; `packmaster ctl status` shows why"
     )]
-    DamageOnOldVersions(String),
+    TooFewInSync { in_sync: usize, voters: usize },
     #[error("{0} {1}")]
     NoRoom(String, SpaceShortage),
 }
@@ -231,22 +228,12 @@ impl<'a> PackFacts<'a> {
         }
     }
 
-    /// Checks that a majority is in sync. A pack of damaged files would wait forever for nodes whose older version
-    /// cannot skip damage.
+    /// Checks that a majority is in sync.
     fn check_majority_in_sync(&self) -> Result<(), StartObstacle> {
         let voters = self.state.voters().len();
         let in_sync = self.voters().filter(|(_, beat)| beat.in_step).count();
         if in_sync < majority(voters) {
             return Err(StartObstacle::TooFewInSync { in_sync, voters });
-        }
-        let old = self
-            .voters()
-            .filter(|(_, beat)| damage_content(beat) == Some(DamageContent::NotExamined));
-        let old = Vec::from_iter(old.map(|(id, _)| self.state.member_name(id)));
-        let is_lasting =
-            matches!(self.master_damage(), Some(DamageContent::Garbage | DamageContent::Needed));
-        if is_lasting && voters - old.len() < majority(voters) {
-            return Err(StartObstacle::DamageOnOldVersions(old.join(", ")));
         }
         Ok(())
     }

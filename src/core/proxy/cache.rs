@@ -64,9 +64,9 @@ fn entry_memory_bytes(record: &Bytes) -> u64 {
 }
 
 impl ProxyRecordCache {
-    pub fn new(bytes_max: u64, fetches_ahead: bool) -> ProxyRecordCache {
+    pub fn new(bytes_max: u64) -> ProxyRecordCache {
         ProxyRecordCache {
-            fetch_ahead_planner: (fetches_ahead && bytes_max > 0).then(RefCell::default),
+            fetch_ahead_planner: (bytes_max > 0).then(RefCell::default),
             records: RefCell::new(LruCache::unbounded()),
             used_bytes: 0,
             bytes_max,
@@ -217,7 +217,7 @@ mod tests {
 
     #[test]
     fn the_least_recently_read_record_makes_space_and_a_large_one_is_not_kept() {
-        let mut cache = ProxyRecordCache::new(8 * (ENTRY_OVERHEAD_BYTES + 100), false);
+        let mut cache = ProxyRecordCache::new(8 * (ENTRY_OVERHEAD_BYTES + 100));
         let keep = |cache: &mut ProxyRecordCache, oid, len| {
             let objects =
                 [(Oid(oid), Version { record: vec![1; len].into(), current: true })].into();

@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use roaring::RoaringTreemap;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::cache::FeedPosition;
@@ -23,7 +22,7 @@ use crate::node::{Action, Input};
 use crate::types::{BootId, Chain, CommitId, ConnId, Epoch, Generation, Now, Oid, Seq};
 
 /// The format version of what [`Proxy::save`] returns: `SavedProxy`, `SavedProxyExtension`, `SavedReferences`,
-/// `SavedThreads` and `KnownVoters` in the encoding of postcard 1. A handover needs the same format in both processes.
+/// `SavedThreads` and `KnownVoters` in the encoding of postcard. A handover needs the same format in both processes.
 pub const SAVED_FORMAT: u32 = 1;
 /// The wait for answers ends early if clients send more than this many bytes meanwhile.
 const HELD_INPUT_BYTES_MAX: usize = 256 << 20;
@@ -31,8 +30,8 @@ const HELD_INPUT_BYTES_MAX: usize = 256 << 20;
 /// Why a handover has failed. The sessions then stay with the old process.
 #[derive(Debug, thiserror::Error)]
 pub enum HandoverError {
-    /// The proxy was asked to stop, or has no position although the next program needs one.
-    #[error("the proxy has not begun to serve, or is stopping")]
+    /// The proxy was asked to stop.
+    #[error("the proxy is stopping")]
     NotServing,
     /// The sessions have not become idle in time.
     #[error(
@@ -72,8 +71,8 @@ struct SavedProxy {
     unread_client_input: BTreeMap<ConnId, Vec<u8>>,
 }
 
-/// Further state, which is encoded after `SavedProxy`. Version 0.2.0 neither writes nor reads it.
-#[derive(Default, Serialize, Deserialize)]
+/// Further state, which is encoded after `SavedProxy`.
+#[derive(Serialize, Deserialize)]
 struct SavedProxyExtension {
     chain: Option<Chain>,
     commit_id: Option<CommitId>,
@@ -82,14 +81,6 @@ struct SavedProxyExtension {
     waiting_commands: SavedWaitingCommands,
     /// Unanswered requests that no session waits for: the id, and the session that has ended, or none for a pack.
     pending_master_notices: Vec<(u64, Option<u64>)>,
-}
-
-/// Reads a part that older versions do not write, and returns the bytes after it.
-fn take_optional<T: Default + DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), HandoverError> {
-    if bytes.is_empty() {
-        return Ok((T::default(), bytes));
-    }
-    postcard::take_from_bytes(bytes).map_err(|_| HandoverError::Invalid)
 }
 
 impl Proxy {
@@ -141,13 +132,6 @@ impl Proxy {
         Ok((bytes.expect("writing to memory"), saved.unread_client_input.into_keys().collect()))
     }
 
-    /// Fails unless version 0.2.0, which cannot take over waiting clients, can continue from what [`Proxy::save`]
-    /// returns.
-    pub fn check_at_rest(&self) -> Result<(), HandoverError> {
-        self.enrollment.feed_position.ok_or(HandoverError::NotServing)?;
-        self.has_no_pending_work().ok_or(HandoverError::Busy)
-    }
-
     /// Every client, with the bytes that it has sent and that no session has received yet.
     fn unread_input_by_client(&self) -> BTreeMap<ConnId, Vec<u8>> {
         let mut sent: BTreeMap<_, Vec<u8>> =
@@ -168,12 +152,10 @@ impl Proxy {
     /// Continues from a saved state. Each saved connection must be announced by `ClientOpened` or `ClientClosed`, and
     /// new ones need greater numbers than any before. The proxy that has saved the state must not do another step.
     pub fn restore(setup: Setup, saved: &[u8]) -> Result<Proxy, HandoverError> {
-        let (saved, rest): (SavedProxy, _) =
-            postcard::take_from_bytes(saved).map_err(|_| HandoverError::Invalid)?;
-        let (extension, rest): (SavedProxyExtension, _) = take_optional(rest)?;
-        let (references, rest): (SavedReferences, _) = take_optional(rest)?;
-        let (threads, rest): (SavedThreads, _) = take_optional(rest)?;
-        let (voters, _) = take_optional(rest)?;
+        type Parts<Voters> =
+            (SavedProxy, SavedProxyExtension, SavedReferences, SavedThreads, Voters);
+        let (saved, extension, references, threads, voters): Parts<_> =
+            postcard::from_bytes(saved).map_err(|_| HandoverError::Invalid)?;
         let mut proxy = Proxy::new(Setup { id: saved.id, ..setup });
         proxy.nodes.set_known_voters(voters);
         proxy.incarnation = saved.incarnation;
@@ -267,7 +249,8 @@ impl Proxy {
         self.inherited_client_input.is_empty() && self.enrollment.sessions.can_be_saved()
     }
 
-    fn has_no_pending_work(&self) -> bool {
+    /// Whether no client waits for an answer.
+    pub fn has_no_pending_work(&self) -> bool {
         self.inherited_client_input.is_empty()
             && self.enrollment.requests.is_empty()
             && self.enrollment.sessions.are_all_idle()
@@ -299,7 +282,7 @@ impl Proxy {
 mod tests {
     use super::*;
 
-    /// If this test fails, older versions cannot hand over to this one: raise `SAVED_FORMAT`.
+    /// If this test fails, the previous release cannot hand over to this one: raise `SAVED_FORMAT`.
     #[test]
     fn a_session_in_format_1_continues_its_half_sent_command() {
         let set = |oids: &[u64]| RoaringTreemap::from_iter(oids);
@@ -324,6 +307,8 @@ mod tests {
             sessions,
             sent,
         );
+        // Of the further parts, all options and lists are empty.
+        let saved = (saved, [0u8; 16]);
         let (name, nodes, limits, log) =
             (String::new(), Vec::new(), Default::default(), crate::replay_log::discarding_logger());
         let setup = Setup {
@@ -332,7 +317,6 @@ mod tests {
             nodes,
             limits,
             cache_bytes_max: 0,
-            fetches_ahead: false,
             piece_bytes: 0,
             block_oids: 1,
             sent_again_bytes_max: 0,

@@ -60,15 +60,12 @@ const COMMAND_SIZE_MAX: usize = 1 << 20;
 pub const HEARTBEAT_MESSAGE_TYPE: u32 = MessageType::MsgHeartbeat as u32;
 const HEARTBEAT_TICKS: usize = 1;
 
-/// The start of the error text for a membership change that may succeed shortly. `ctl` recognises it, also from 0.2.0.
-pub const BUSY: &str = "another decision is under way";
-
 /// Why Raft did not take a command or a message, or could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum DriverError {
     #[error("propose: this node is not the Raft leader; that is {}", leader_text(.leader))]
     NotLeader { leader: Option<NodeId> },
-    #[error("{BUSY}")]
+    #[error("another decision is under way")]
     Busy,
     #[error("propose: a command of {0} bytes is too large")]
     TooLarge(usize),

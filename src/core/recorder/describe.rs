@@ -10,6 +10,7 @@ use prost::Message;
 use protobuf::ProtobufEnum;
 use raft::eraftpb::MessageType;
 
+use crate::node::ExitCause;
 use crate::node::{Action, Input};
 use crate::storage::task::DiskTask;
 
@@ -163,8 +164,8 @@ pub fn describe_action(action: &Action) -> String {
         Action::CancelJob { job } => format!("cancel job {job}"),
         Action::JobRates(rates) => format!("limit jobs to {rates:?}"),
         Action::Free(_) => "free memory".into(),
-        Action::Exit { reason, failed } => {
-            format!("{}: {reason}", if *failed { "fail" } else { "exit" })
+        Action::Exit { reason, cause } => {
+            format!("{}: {reason}", if *cause == ExitCause::Failed { "fail" } else { "exit" })
         }
         Action::StartAgain { reason } => format!("start again: {reason}"),
     }

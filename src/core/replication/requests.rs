@@ -102,7 +102,6 @@ pub(crate) fn encode_request(request: RequestEnvelope) -> pb::ClientRequest {
         RequestToMaster::PackSeen(generation) => {
             PbAsk::Told(pb::Told { generation: generation.0, still_cached: None })
         }
-        // A master of version 0.2.0 takes this for a report without news.
         RequestToMaster::StillCached(cached) => {
             PbAsk::Told(pb::Told { generation: 0, still_cached: Some(put_still_cached(&cached)) })
         }
@@ -201,14 +200,12 @@ pub fn decode_request(request: pb::ClientRequest) -> Result<RequestEnvelope, Wir
 }
 
 fn decode_turn_request(turn: &pb::Reserve) -> Result<TurnRequest, WireError> {
-    // Before 0.5.0, a commit turn was one without a length.
-    let is_for_commit = turn.is_for_commit || turn.hold_ms == 0;
     Ok(TurnRequest {
         session: turn.session,
-        kind: if is_for_commit { TurnKind::Commit } else { TurnKind::Attempt },
+        kind: if turn.is_for_commit { TurnKind::Commit } else { TurnKind::Attempt },
         hold_ms: turn.hold_ms,
-        least_ms: turn.least_ms.unwrap_or(turn.hold_ms / 2),
-        is_for_transfer: turn.is_for_transfer && is_for_commit,
+        least_ms: turn.least_ms(),
+        is_for_transfer: turn.is_for_transfer && turn.is_for_commit,
         starved_ms: turn.starved_ms,
         scope: TurnScope {
             protected_oids: decode_touched_oids(turn.has_touched, &turn.touched)?,

@@ -36,7 +36,6 @@ pub struct PendingMasterRequests {
     /// The epoch whose master knows the sessions.
     registered_epoch: Option<Epoch>,
     last_registration_sent: Option<(Epoch, Now)>,
-    does_master_take_drafts: bool,
     may_have_unsent: bool,
     /// The last request for a pack. One at a time is enough for all clients.
     last_pack_request_id: Option<u64>,
@@ -119,7 +118,6 @@ impl PendingMasterRequests {
     ) {
         let epoch = Epoch(reply.epoch);
         self.registered_epoch = Some(epoch);
-        self.does_master_take_drafts = reply.takes_drafts;
         self.may_have_unsent = true;
         self.open.retain(|id, open| {
             if !open.take_has_lost_its_master(epoch) || reply.is_epoch_planned || sessions.is_commit_visible(*id) {
@@ -195,12 +193,8 @@ impl PendingMasterRequests {
     ) -> Vec<(u64, RequestToMaster)> {
         let postponed = self.commits_awaiting_last_try(sessions);
         self.may_have_unsent = !postponed.is_empty();
-        let receiver = Receiver {
-            epoch,
-            again_bytes_max,
-            takes_drafts: self.does_master_take_drafts,
-            memory_limit: sessions.cluster_memory_limit(),
-        };
+        let receiver =
+            Receiver { epoch, again_bytes_max, memory_limit: sessions.cluster_memory_limit() };
         let mut due = Vec::new();
         let progress = self.last_progress.filter(|(_, at)| now.since_ms(*at) < PROGRESS_VALID_MS);
         self.open.retain(|id, open| {

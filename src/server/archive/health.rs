@@ -5,7 +5,6 @@
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use packmaster_core::admin::model::sentences::{lost_folder_sentence, reports_lost_folder};
 use packmaster_core::admin::render::shell::{printable, quoted};
 use packmaster_core::replica::{ReplicaError, SourceError};
 use packmaster_proto::control::ArchiveReport;
@@ -92,7 +91,6 @@ impl ArchiveHealthTracker {
     /// `known` is the newest report of any node, and `recipients` the present setting.
     pub fn new(url: &str, mut known: ArchiveReport, recipients: &str) -> ArchiveHealthTracker {
         let keys = short_key_names(recipients).join(",");
-        // Version 0.3.0 did not report its keys.
         if known.keys != keys && !known.folder.is_empty() {
             known.current_wall_us = 0;
             known.first_wall_us = 0;
@@ -220,10 +218,8 @@ impl ArchiveHealthTracker {
             let was_pruned = range.first_tx.is_some_and(|first| first.time_us <= kept_since_us);
             let gone = FolderName::parse(&report.oldest_folder)
                 .filter(|known| *known < oldest.name && !was_pruned);
-            let is_back = match FolderName::parse(&report.lost_folder) {
-                Some(lost) => oldest.name <= lost,
-                None => reports_lost_folder(&report.lost, oldest.name.as_str()),
-            };
+            let is_back =
+                FolderName::parse(&report.lost_folder).is_some_and(|lost| oldest.name <= lost);
             let has_expired = !report.lost_folder.is_empty()
                 && range.first_tx.is_some_and(|first| (1..=kept_since_us).contains(&first.time_us));
             if is_back || has_expired {
@@ -233,7 +229,8 @@ impl ArchiveHealthTracker {
             if let Some(gone) = gone
                 && report.lost.is_empty()
             {
-                report.lost = self.data_loss_message(&lost_folder_sentence(gone.as_str()));
+                report.lost =
+                    self.data_loss_message(&format!("its oldest folder, {gone}, is gone"));
                 report.lost_folder = gone.to_string();
             }
             report.oldest_folder = oldest.name.to_string();

@@ -41,9 +41,9 @@ pub struct SingleNodeArgs {
     /// Host to listen on; ::1 and :: are IPv6, and '' is 0.0.0.0
     #[arg(long, default_value = DEFAULT_HOST, value_parser = parse_listen_host)]
     pub host: String,
-    /// Port to listen on
-    #[arg(long, default_value_t = DEFAULT_PORT, value_parser = clap::value_parser!(u16).range(1..))]
-    pub port: u16,
+    /// Port to listen on [default: 2972]
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
+    pub port: Option<u16>,
     /// A Unix socket instead of host and port: its path, or @NAME for an abstract one; can be repeated
     #[arg(long, value_name = "ADDRESS", conflicts_with = "host")]
     pub address: Vec<String>,
@@ -74,6 +74,12 @@ pub struct SingleNodeArgs {
     pub http: Option<String>,
 }
 
+impl SingleNodeArgs {
+    pub fn port(&self) -> u16 {
+        self.port.unwrap_or(DEFAULT_PORT)
+    }
+}
+
 /// Returns the text of a checked configuration.
 pub fn generate_config_text(options: &SingleNodeArgs) -> Result<String, ConfigError> {
     let raw = build_raw_config(options)?;
@@ -102,12 +108,12 @@ pub fn build_raw_config(options: &SingleNodeArgs) -> Result<RawConfig, ConfigErr
     };
     let port_of = |plus: u16, key: &str| {
         let why =
-            || format!("port {} + {plus} is above 65535: give --{key} HOST:PORT", options.port);
-        let port = options.port.checked_add(plus).ok_or_else(|| bad_key(key, why()));
+            || format!("port {} + {plus} is above 65535: give --{key} HOST:PORT", options.port());
+        let port = options.port().checked_add(plus).ok_or_else(|| bad_key(key, why()));
         port.map(|port| format!("{DEFAULT_HOST}:{port}"))
     };
     let durus = if options.address.is_empty() {
-        vec![format_tcp_address(&options.host, options.port)]
+        vec![format_tcp_address(&options.host, options.port())]
     } else {
         options.address.iter().map(|given| socket_address(given)).collect::<Result<_, _>>()?
     };

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use packmaster_core::admin::model::sentences::is_node_starting;
 use packmaster_core::admin::render::shell::printable;
 use packmaster_core::delays::SYNC_MS_MAX;
 use packmaster_proto::admin::ADMIN_BYTES_MAX;
@@ -105,7 +104,7 @@ fn send(
     let why = Vec::from_iter(reply.refused.lines().map(printable)).join("\n");
     Err(if reply.is_unknown {
         CallError::Unanswered(why)
-    } else if is_node_starting(&reply) {
+    } else if reply.is_starting {
         CallError::Starting(why)
     } else if reply.may_pass {
         EnrolmentError::NotNow(why).into()

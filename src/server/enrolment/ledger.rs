@@ -135,11 +135,6 @@ impl InvitationRow {
     pub fn is_open(&self) -> bool {
         self.state == "open"
     }
-
-    /// Whether the invitation is open or was used, so that its name must not be given out again.
-    pub(crate) fn reserves_name(&self) -> bool {
-        matches!(&self.state[..], "open" | "used")
-    }
 }
 
 pub(crate) fn unix_time_s() -> u64 {

@@ -8,7 +8,6 @@
 use std::collections::BTreeSet;
 
 use packmaster_core::admin::model::{NodeStatus, Status};
-use packmaster_core::admin::status::authority::predates_ca_key_sharing;
 
 use super::ledger::{EnrolmentLedger, Invitation};
 
@@ -23,7 +22,7 @@ pub(crate) fn has_reached_enough_ledgers(status: &Status, reached: &BTreeSet<Str
         })
     };
     let voters = || status.nodes.iter().filter(|node| node.raft_voter);
-    let keeping = voters().filter(is_reached).filter(|node| !predates_ca_key_sharing(node)).count();
+    let keeping = voters().filter(is_reached).count();
     2 * keeping > voters().count()
         || status.nodes.iter().filter(may_have_key).all(|node| is_reached(&node))
 }
@@ -75,14 +74,11 @@ mod tests {
         given: usize,
     }
 
-    /// Member 2 has the key or not, and is of this release or of one without a shared ledger.
-    fn status_at(member: usize, has_key: bool, is_old: bool) -> Status {
+    /// Member 2 has the key or not.
+    fn status_at(member: usize, has_key: bool) -> Status {
         let mut status = status::status(&testing::view(1));
         let template = NodeStatus { raft_voter: true, ..status.nodes[0].clone() };
-        let node = |index: usize| {
-            let version = if is_old && index == 2 { "0.3.0" } else { "0.4.0" };
-            NodeStatus { name: index.to_string(), version: version.into(), ..template.clone() }
-        };
+        let node = |index: usize| NodeStatus { name: index.to_string(), ..template.clone() };
         status.nodes = Vec::from_iter((0..VOTERS).map(node));
         status.answered_by = member.to_string();
         let holders = Vec::from_iter((0..2 + usize::from(has_key)).map(|index| index.to_string()));
@@ -110,9 +106,7 @@ mod tests {
             for other in (0..VOTERS).filter(|other| *other != me && !self.asked[me].contains(other))
             {
                 let mut asked = self.clone();
-                if !predates_ca_key_sharing(&status.nodes[other]) {
-                    asked.ledgers[other].merge(self.ledgers[me].clone(), 0);
-                }
+                asked.ledgers[other].merge(self.ledgers[me].clone(), 0);
                 asked.asked[me].insert(other);
                 asked.replies[me].push((other, asked.ledgers[other].clone()));
                 steps.push(asked);
@@ -152,29 +146,20 @@ mod tests {
         }
     }
 
-    fn most_given(has_key: bool, is_old: bool, rule: Rule) -> usize {
-        let statuses = [0, 1].map(|member| status_at(member, has_key, is_old));
+    fn most_given(has_key: bool, rule: Rule) -> usize {
+        let statuses = [0, 1].map(|member| status_at(member, has_key));
         Model::default().most_given(&statuses, rule, &mut HashSet::new())
     }
 
     #[test]
     fn a_name_is_given_once_in_every_order_of_the_steps() {
-        for (has_key, is_old) in [(false, false), (true, false), (false, true), (true, true)] {
-            assert_eq!(
-                most_given(has_key, is_old, has_reached_enough_ledgers),
-                1,
-                "{has_key} {is_old}"
-            );
+        for has_key in [false, true] {
+            assert_eq!(most_given(has_key, has_reached_enough_ledgers), 1, "{has_key}");
         }
     }
 
     #[test]
-    fn the_model_notices_weaker_rules() {
-        assert_eq!(most_given(false, false, |_, _| true), 2, "nobody is asked");
-        assert_eq!(
-            most_given(false, true, |_, reached| !reached.is_empty()),
-            2,
-            "an old release counts"
-        );
+    fn the_model_notices_a_weaker_rule() {
+        assert_eq!(most_given(false, |_, _| true), 2, "nobody is asked");
     }
 }

@@ -6,13 +6,13 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use packmaster_core::replication::transfer::RESERVED_BYTES_MAX;
 use packmaster_core::shelf::TxDraft;
-use packmaster_core::types::{BootId, CommitId, Oid};
+use packmaster_core::types::Oid;
 use packmaster_proto::control::{PeerMessage, peer_message};
 use packmaster_proto::proxy::{LinkMessage, link_message};
 use packmaster_proto::replication::client_request::Ask;
-use packmaster_proto::replication::{Arrival, ClientRequest, Commit};
+use packmaster_proto::replication::{Arrival, ClientRequest};
 use prost::Message;
-use prost::encoding::{WireType, decode_key, decode_varint, encode_key, encode_varint};
+use prost::encoding::{WireType, encode_key, encode_varint};
 
 use super::frame::{self, FrameError, FrameParseOutcome};
 
@@ -140,57 +140,9 @@ pub(crate) fn arrival_of_frame(buffer: &[u8]) -> Option<Arrival> {
     })
 }
 
-/// Drops the data of a commit that does not fit into the memory. A proxy before 0.7.0 sends that unannounced.
-#[derive(Clone, Copy)]
-pub(crate) struct OversizedCommitSkipper {
-    frame_bytes_max: u64,
-    bytes_to_skip: usize,
-}
-
-impl OversizedCommitSkipper {
-    pub fn new(commit_bytes_max: Option<u64>) -> OversizedCommitSkipper {
-        // The objects that the client has read may take as many bytes as the records.
-        let frame_bytes_max = commit_bytes_max.map_or(u64::MAX, |bytes| bytes.saturating_mul(2));
-        OversizedCommitSkipper { frame_bytes_max, bytes_to_skip: 0 }
-    }
-
-    /// To be called before each `take_frame`. At the start of such a commit, returns its announcement for the core.
-    pub fn skip(&mut self, buffer: &mut BytesMut) -> Option<LinkMessage> {
-        let skipped = self.bytes_to_skip.min(buffer.len());
-        buffer.advance(skipped);
-        self.bytes_to_skip -= skipped;
-        let mut start = &buffer[..];
-        let len = start.try_get_u32().ok().filter(|len| u64::from(*len) > self.frame_bytes_max)?;
-        let [incarnation] = numbers_before_field(&mut start, LinkMessage::REQUEST_FIELD)?;
-        let [epoch, boot, id] = numbers_before_field(&mut start, COMMIT_FIELD)?;
-        self.bytes_to_skip = 4 + len as usize;
-        let commit_id = CommitId::new(BootId(boot), id).0.to_vec().into();
-        let commit =
-            Commit { commit_id, again: true, announced_bytes: len.into(), ..Commit::default() };
-        let request =
-            ClientRequest { epoch, boot, id, incarnation, ask: Some(Ask::Commit(commit)) };
-        Some(LinkMessage {
-            incarnation,
-            arrival: None,
-            kind: Some(link_message::Kind::Request(request)),
-        })
-    }
-}
-
-/// Reads the fields 1 to N at the start of a message, and enters the message in the field `inner`.
-fn numbers_before_field<const N: usize>(bytes: &mut &[u8], inner: u32) -> Option<[u64; N]> {
-    let mut numbers = [0; N];
-    loop {
-        match (decode_key(bytes).ok()?, decode_varint(bytes).ok()?) {
-            ((field, WireType::LengthDelimited), _) if field == inner => return Some(numbers),
-            ((field, WireType::Varint), number) => *numbers.get_mut(field as usize - 1)? = number,
-            _ => return None,
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use packmaster_proto::replication::Commit;
     use packmaster_proto::replication::ObjectRecord;
 
     use super::*;
@@ -240,28 +192,5 @@ mod tests {
         check_arrives_as_draft(|commit| PeerMessage {
             kind: Some(peer_message::Kind::ClientRequest(request(commit))),
         });
-    }
-
-    #[test]
-    fn an_oversized_commit_becomes_an_announcement_and_the_next_message_arrives() {
-        let mut stream = BytesMut::new();
-        frame::encode(&to_node(Commit { records: records(), ..Commit::default() }), &mut stream);
-        let announced_bytes = stream.len() as u64 - 4;
-        frame::encode(&to_node(Commit::default()), &mut stream);
-        let mut skipper = OversizedCommitSkipper::new(Some(1000));
-        let (mut buffer, mut messages) = (BytesMut::new(), Vec::new());
-        for chunk in stream[..40].chunks(1).chain(stream[40..].chunks(5000)) {
-            buffer.put(chunk);
-            messages.extend(std::iter::from_fn(|| skipper.skip(&mut buffer)));
-            messages.extend(
-                take_frame(&mut buffer, u32::MAX)
-                    .unwrap()
-                    .map(|frame| Message::decode(frame).unwrap()),
-            );
-            assert!(buffer.len() < 40);
-        }
-        let commit_id = CommitId::new(BootId(2), 3).0.to_vec().into();
-        let announcement = Commit { commit_id, again: true, announced_bytes, ..Commit::default() };
-        assert_eq!(messages, [announcement, Commit::default()].map(to_node));
     }
 }

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::{self, ExitCode};
 use std::sync::Arc;
 
-use packmaster_core::admin::model::sentences::reports_removal;
 use packmaster_core::admin::render::shell::quoted;
+use packmaster_core::node::ExitCause;
 use packmaster_core::node::io::Input;
 use packmaster_core::node::{StartError, take_file_if_untouched};
 use packmaster_core::raft::{RaftLog, RaftLogError};
@@ -158,8 +158,8 @@ pub fn run(args: Args) -> ExitCode {
             drop(logging);
             re_exec_process(&program, has_passed)
         }
-        Ok(exit) if !exit.failed => {
-            if reports_removal(&exit.reason)
+        Ok(exit) if !exit.has_failed() => {
+            if exit.cause == ExitCause::Removed
                 && let Some(Err(error)) = home.as_ref().map(EnrolmentDirectory::mark_removed)
             {
                 warn!(log, "cannot record that this node was removed"; "why" => %error);
@@ -303,7 +303,7 @@ fn run_node(
             lasting.runtime.shutdown_background();
             if exit.again && lasting.signals_before_exec.make_fatal_and_check_arrived() {
                 info!(log, "asked to stop, so this node does not start again");
-                return Ok(NodeExitOutcome { again: false, failed: false, ..exit });
+                return Ok(NodeExitOutcome { again: false, cause: ExitCause::Stopped, ..exit });
             }
             return Ok(exit);
         }
@@ -412,7 +412,7 @@ fn run_core(
     }
     let has_order = salvage.has_stored_decision()
         || home.iter().any(|home| Records::read(home).is_new_database_ordered);
-    if has_order && !exit.failed {
+    if has_order && !exit.has_failed() {
         return Ok(NodeExitOutcome { again: true, ..exit });
     }
     if exit.again && exit.is_durable {
@@ -430,7 +430,7 @@ fn save_exit_files(
     disk: &dyn Disk,
     log: &Logger,
 ) {
-    if exit.failed {
+    if exit.has_failed() {
         core.save_recording("failure", STOP_WITHIN);
     } else {
         checksum_saver.give(());

@@ -10,6 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use packmaster_core::node::ExitCause;
 use packmaster_core::node::io::Action;
 use packmaster_core::storage::Disk;
 use packmaster_core::storage::task::DiskTask;
@@ -68,11 +69,17 @@ const STOP_TIMEOUT_AFTER_STDIN_EOF: Duration = Duration::from_secs(10);
 #[derive(Debug, PartialEq)]
 pub struct NodeExitOutcome {
     pub reason: String,
-    pub failed: bool,
+    pub cause: ExitCause,
     /// The node must be started again.
     pub again: bool,
     /// All data that was to be written is durable.
     pub is_durable: bool,
+}
+
+impl NodeExitOutcome {
+    pub fn has_failed(&self) -> bool {
+        self.cause == ExitCause::Failed
+    }
 }
 
 /// The pages of the HTTP port.
@@ -138,7 +145,7 @@ pub fn serve<M: Machine>(
         run_loop::run(machine, clock, &mut reactor, &mut observer, watchdog, &log, &mut outlets);
     let exit = exit.expect("the outlets hold a sender, so the loop ends only by an exit");
     let exit = fail_if_displaced(exit, &directory);
-    if exit.failed {
+    if exit.has_failed() {
         error!(log, "node has failed and stops"; "why" => &exit.reason)
     } else {
         info!(log, "node stops"; "why" => &exit.reason)
@@ -149,7 +156,7 @@ pub fn serve<M: Machine>(
         systemd::report_stopping(&exit.reason)
     }
     stop.request_shutdown();
-    let (is_durable, mut links) = outlets.close(!exit.failed);
+    let (is_durable, mut links) = outlets.close(!exit.has_failed());
     let ended = async {
         while tasks.join_next().await.is_some() {}
         while links.join_next().await.is_some() {}
@@ -162,12 +169,12 @@ pub fn serve<M: Machine>(
 
 /// A node whose directory is not at its path has not stopped cleanly. Nor may it start again, in another directory.
 fn fail_if_displaced(exit: NodeExitOutcome, directory: &Path) -> NodeExitOutcome {
-    if exit.failed {
+    if exit.has_failed() {
         return exit;
     }
     let Err(why) = bound_fs::check(directory) else { return exit };
     let reason = format!("{}, but {why}", exit.reason);
-    NodeExitOutcome { reason, failed: true, again: false, ..exit }
+    NodeExitOutcome { reason, cause: ExitCause::Failed, again: false, ..exit }
 }
 
 /// The runtime with the threads for the sockets.
@@ -377,9 +384,7 @@ fn peer_port_context(
         refusals: Default::default(),
         handshakes: Default::default(),
         proxies: ProxyLinks::new(to_core.clone(), config.limits.peer_queue_bytes_max)
-            .skipping_commits_over(
-                limit_for_core(&config.limits, "").map(|limit| limit.commit_bytes),
-            ),
+            .with_commit_limit(limit_for_core(&config.limits, "").map(|limit| limit.commit_bytes)),
         quota: durus_port.quota.clone(),
         admission: durus_port.admission.clone(),
     }
@@ -418,14 +423,16 @@ impl ActionSink<NodeExitOutcome> for NodeActionDispatcher {
             Action::Job { job, work } => {
                 if let Err(error) = self.job_threads.start(job, work) {
                     let reason = format!("cannot start a thread for a job: {error}");
-                    return break_with_exit(reason, true, false);
+                    return break_with_exit(reason, ExitCause::Failed, false);
                 }
             }
             Action::CancelJob { job } => self.job_threads.cancel(job),
             Action::JobRates(rates) => self.job_threads.set_rates(rates),
             Action::Free(large) => drop_in_background(large),
-            Action::Exit { reason, failed } => return break_with_exit(reason, failed, false),
-            Action::StartAgain { reason } => return break_with_exit(reason, false, true),
+            Action::Exit { reason, cause } => return break_with_exit(reason, cause, false),
+            Action::StartAgain { reason } => {
+                return break_with_exit(reason, ExitCause::Stopped, true);
+            }
         }
         ControlFlow::Continue(())
     }
@@ -444,8 +451,8 @@ impl ActionSink<NodeExitOutcome> for NodeActionDispatcher {
     }
 }
 
-fn break_with_exit(reason: String, failed: bool, again: bool) -> ControlFlow<NodeExitOutcome> {
-    ControlFlow::Break(NodeExitOutcome { reason, failed, again, is_durable: false })
+fn break_with_exit(reason: String, cause: ExitCause, again: bool) -> ControlFlow<NodeExitOutcome> {
+    ControlFlow::Break(NodeExitOutcome { reason, cause, again, is_durable: false })
 }
 
 struct NodeListeners {

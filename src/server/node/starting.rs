@@ -184,17 +184,14 @@ async fn reply_starting(stream: TcpStream, guard: &TransportSecurity, cluster: &
     answer_hello_with_stage(socket, instead, cluster).await
 }
 
-/// Answers a hello with the stage of the start. A 0.2.0 program gets no answer: it would see a permanent refusal.
+/// Answers a hello with the stage of the start.
 async fn answer_hello_with_stage(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     instead: Option<&str>,
     cluster: &str,
 ) -> Option<()> {
     let mut frames = FrameReader::new(stream);
-    let hello: Hello = frame::decode("hello", frames.next(HELLO_BYTES_MAX).await.ok()??).ok()?;
-    if !hello.knows_starting {
-        return None;
-    }
+    frame::decode::<Hello>("hello", frames.next(HELLO_BYTES_MAX).await.ok()??).ok()?;
     let starting = instead.map_or_else(|| startup::current_stage().to_string(), str::to_owned);
     let refused = format!("{STARTING_REFUSAL}: {starting}");
     let cluster = cluster.to_owned();

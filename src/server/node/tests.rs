@@ -10,6 +10,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
+use packmaster_core::node::ExitCause;
 use packmaster_core::node::io::{Action, Input, PollTiming};
 use packmaster_core::storage::DiskError;
 use packmaster_core::types::{BootId, ConnId, NodeId, Now};
@@ -110,7 +111,8 @@ impl Machine for Echo {
                 });
             }
             Input::Stop => {
-                return out.push(Action::Exit { reason: "asked".into(), failed: false });
+                return out
+                    .push(Action::Exit { reason: "asked".into(), cause: ExitCause::Stopped });
             }
             _ => return,
         };
@@ -480,7 +482,7 @@ fn messages_arrive_on_every_lane_and_a_stopped_peer_is_noticed() {
             two.stop(),
             NodeExitOutcome {
                 reason: "asked".into(),
-                failed: false,
+                cause: ExitCause::Stopped,
                 again: false,
                 is_durable: true
             }

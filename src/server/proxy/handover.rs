@@ -17,7 +17,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStringExt;
 use std::os::unix::net::UnixStream;
 use std::process::Stdio;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -47,8 +47,8 @@ const HANDOVER_ENV_VAR: &str = "PACKMASTER_HANDOVER";
 const TRIAL_MODE_PREFIX: &str = "try";
 const TAKEOVER_MODE: &str = "take";
 /// Passes `TrialRunParameters` as JSON to a trial run, which then appends `TAKES_WAITS` to its terms.
-/// 0.2.0 ignores this variable.
 const TRIAL_VARIABLE: &str = "PACKMASTER_TRIAL";
+/// Without this, release 0.9.0 hands over only while no client waits.
 const TAKES_WAITS: &str = "; takes waiting clients";
 const TRIED_WITHIN: Duration = Duration::from_secs(10);
 /// Linux's SCM_MAX_FD.
@@ -90,13 +90,11 @@ pub struct TrialRunParameters {
     /// The running proxy is not ready either, so the trial need not fail if no node answers.
     #[serde(rename = "may_be_down")]
     pub tolerates_nodes_down: bool,
-    #[serde(rename = "asks_for_waits")]
-    asks_if_takes_waiting: bool,
 }
 
 impl TrialRunParameters {
     pub fn success_output(&self, config: &ProxyConfig) -> String {
-        settings_that_must_match(config) + if self.asks_if_takes_waiting { TAKES_WAITS } else { "" }
+        settings_that_must_match(config) + TAKES_WAITS
     }
 }
 
@@ -163,8 +161,6 @@ pub struct HandoverSender {
     /// The result of `settings_that_must_match` for this program. None if a listener uses TLS, whose connections cannot
     /// be handed over.
     must_match_settings: Option<String>,
-    /// The program of the last trial can take over commands that are still waiting.
-    new_program_takes_waiting: AtomicBool,
     failure_sender: mpsc::UnboundedSender<String>,
     /// Locked during a whole attempt.
     failure_receiver: Mutex<mpsc::UnboundedReceiver<String>>,
@@ -182,7 +178,6 @@ impl HandoverSender {
             client_state,
             listeners,
             must_match_settings: is_plain.then(|| settings_that_must_match(config)),
-            new_program_takes_waiting: AtomicBool::new(false),
             failure_sender,
             failure_receiver: Mutex::new(failures),
         })
@@ -227,7 +222,6 @@ impl HandoverSender {
         let parameters = TrialRunParameters {
             learned: learned.collect(),
             tolerates_nodes_down: !status.ready,
-            asks_if_takes_waiting: true,
             ..TrialRunParameters::default()
         };
         let json = serde_json::to_string(&parameters).expect("it is always representable");
@@ -242,7 +236,6 @@ impl HandoverSender {
         if !tried.status.success() {
             return Err(format!("the new program would not start ({}): {why}", tried.status));
         }
-        self.new_program_takes_waiting.store(theirs.ends_with(TAKES_WAITS), Ordering::Relaxed);
         let theirs = theirs.trim_end_matches(TAKES_WAITS);
         if theirs != ours {
             return Err(format!("this change needs a restart.\n  now: {ours}\n  new: {theirs}"));
@@ -261,9 +254,6 @@ impl HandoverSender {
     }
 
     fn package_sessions_and_sockets(&self, proxy: &mut Proxy) -> io::Result<OwnedFd> {
-        if !self.new_program_takes_waiting.load(Ordering::Relaxed) {
-            proxy.check_at_rest().map_err(io::Error::other)?;
-        }
         let (sessions, conns) = proxy.save().map_err(io::Error::other)?;
         let port = &self.client_state;
         let began = Instant::now();

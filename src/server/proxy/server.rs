@@ -287,7 +287,6 @@ fn create_proxy_core(
         nodes: config.nodes.clone(),
         limits: config.limits.clients.clone(),
         cache_bytes_max: config.cache_bytes_max,
-        fetches_ahead: true,
         piece_bytes: 256 << 10,
         block_oids: BLOCK_OIDS_MAX,
         sent_again_bytes_max: SMALL_COMMIT_BYTES_MAX,

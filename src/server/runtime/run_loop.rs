@@ -211,6 +211,7 @@ fn input_kind_name(input: &Input) -> &'static str {
 
 #[cfg(test)]
 mod tests {
+    use packmaster_core::node::ExitCause;
     use packmaster_core::types::{ConnId, NodeId};
     use packmaster_proto::admin::{AdminRequest, Status};
 
@@ -232,9 +233,11 @@ mod tests {
                 Input::Tick => {
                     let due = self.tick_at.take().expect("no tick was wanted");
                     self.tick_was_due = now.mono_us >= due;
-                    out.push(Action::Exit { reason: "tick".into(), failed: false });
+                    out.push(Action::Exit { reason: "tick".into(), cause: ExitCause::Stopped });
                 }
-                Input::Stop => out.push(Action::Exit { reason: "stop".into(), failed: false }),
+                Input::Stop => {
+                    out.push(Action::Exit { reason: "stop".into(), cause: ExitCause::Stopped })
+                }
                 Input::ClientOpened { conn, .. } => {
                     let reason = String::new();
                     out.push(Action::ClientClose { conn, reason, limit: None });

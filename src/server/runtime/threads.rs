@@ -406,6 +406,7 @@ mod tests {
     use std::sync::atomic::AtomicUsize;
 
     use bytes::Bytes;
+    use packmaster_core::node::ExitCause;
     use packmaster_core::node::io::{Action, PollTiming};
     use packmaster_core::pack::MarkJob;
     use packmaster_core::storage::layer::FileLayer;
@@ -433,7 +434,7 @@ mod tests {
                 _ => {}
             }
             if self.done.len() == self.wanted {
-                out.push(Action::Exit { reason: String::new(), failed: false });
+                out.push(Action::Exit { reason: String::new(), cause: ExitCause::Stopped });
             }
         }
 

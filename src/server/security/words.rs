@@ -6,9 +6,10 @@ use rustls::AlertDescription as Alert;
 use rustls::{CertRevocationListError, CertificateError, Error, OtherError};
 
 use super::verify::WrongName;
-use packmaster_core::admin::model::sentences::{CERTIFICATE_REFUSED, REFUSED_AS_EXPIRED};
 use packmaster_core::admin::status::maintenance::rfc3339_whole_seconds;
 use packmaster_proto::control::OddityKind;
+
+const CERTIFICATE_REFUSED: &str = "it refuses this side's certificate";
 
 /// Explains the error if it is a TLS error; otherwise None. "It" in the text is the other side.
 pub fn explain(error: &io::Error) -> Option<String> {
@@ -156,7 +157,7 @@ fn describe_alert(alert: Alert) -> String {
         }
         Alert::CertificateExpired => {
             format!(
-                "{CERTIFICATE_REFUSED}{REFUSED_AS_EXPIRED}, unless the clock of its host is wrong"
+                "{CERTIFICATE_REFUSED}, which has expired, unless the clock of its host is wrong"
             )
         }
         Alert::CertificateRevoked => {

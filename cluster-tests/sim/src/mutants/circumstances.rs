@@ -291,8 +291,7 @@ pub fn options_for(mutant: Mutant) -> Options {
         M::LevelNotAwaited => Options::with_older_version(),
         M::StarvingNotReserved | M::ReservationNeverGrows => Options::with_starving(),
         M::LateBeatBelieved => Options::with_late_beats(),
-        M::SilenceNeverWidens => Options::with_stalls(),
-        M::ElectionsCostNothing => Options::with_questions(),
+        M::SilenceNeverWidens | M::ElectionsCostNothing => Options::with_stalls(),
         M::IdleNodeRepeatsAll
         | M::IdleNodeNeverDozes
         | M::IdleStatusGrowsOld

@@ -125,10 +125,7 @@ impl World {
 
     /// Sends the pulses of a process, which do not depend on its core.
     pub(super) fn pulse(&mut self, node: usize, life: u64) {
-        let pulse = Pulse {
-            after_ms: if self.options.asks_master { PULSE_EVERY_MS as u32 } else { 0 },
-            ..Pulse::default()
-        };
+        let pulse = Pulse { after_ms: PULSE_EVERY_MS as u32, ..Pulse::default() };
         for to in (0..self.hosts.len()).filter(|to| *to != node) {
             self.send(node, to, PeerMessage { kind: Some(Kind::Pulse(pulse)) });
         }
@@ -237,8 +234,7 @@ impl World {
     fn report_parts(&mut self, flight: &MessageInFlight, lane: Lane, takes_us: u64) {
         let MessageInFlight { from, to, to_life, era, .. } = *flight;
         let begins_us = self.link(from, to).free[lane as usize].saturating_sub(self.now);
-        let parts = if self.options.judges_progress { takes_us / PART_US } else { 0 };
-        for part in 1..=parts {
+        for part in 1..=takes_us / PART_US {
             let arrival =
                 Some(arrival_after(part * PART_US, takes_us, flight.message.encoded_len()));
             let keepalive =

@@ -91,7 +91,6 @@ impl World {
                     None => Timing::default().disk_bytes_per_s_min,
                 },
                 silence_adapts_after_ms: Some(1000),
-                stall_ms: Timing::default().stall_ms.filter(|_| self.options.judges_progress),
                 pack_failed_ms: if self.options.has_real_sizes {
                     Timing::default().pack_failed_ms
                 } else {

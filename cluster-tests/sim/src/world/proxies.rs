@@ -185,8 +185,7 @@ impl World {
                 ..Limits::default()
             },
             cache_bytes_max: [0, 4 << 10, 1 << 20, 1 << 20][self.rng.index(4)],
-            fetches_ahead: self.options.fetches_ahead,
-            piece_bytes: if self.options.fetches_ahead { 100 } else { 0 },
+            piece_bytes: 100,
             block_oids: self.rng.between(10, 100) as u32,
             sent_again_bytes_max: self.sent_again_bytes_max(),
             drain_ms: self.rng.below(300),
@@ -234,7 +233,7 @@ impl World {
         self.trace.line(format_args!("p{proxy} hands over"));
         let id = self.running(proxy).id;
         self.ledger.forget_large_commits_of(id);
-        if self.running(proxy).core.check_at_rest().is_err() {
+        if !self.running(proxy).core.has_no_pending_work() {
             self.count("handover while clients wait");
         }
         let core = Proxy::restore(self.proxy_setup(proxy), &saved).expect("it was just saved");

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use packmaster_core::node::ExitCause;
 use packmaster_core::node::{Action, Input, PollTiming};
 use packmaster_core::pack::JobRateLimiter;
 use packmaster_core::replication::quorum::Durability;
@@ -279,7 +280,8 @@ impl World {
                 let down_us = self.rng.between(1000, 100_000);
                 self.dies(node, false, down_us);
             }
-            Action::Exit { reason, failed } => {
+            Action::Exit { reason, cause } => {
+                let failed = cause == ExitCause::Failed;
                 assert!(
                     !reason.contains("older than the cluster's"),
                     "violated KnownToAll: node {}: {reason}",

@@ -6,10 +6,6 @@ use super::{Event, World};
 const CALM_US: u64 = 1_500_000;
 /// Time for a pack that a client has begun, in microseconds.
 const PACKED_US: u64 = 60_000_000;
-/// A stalled master whose pulses were punctual is fenced within this time, in microseconds.
-const NOTICED_US: u64 = 250_000;
-/// Two stalls: one is too short for an election, and one causes an election only if the master's pulses were punctual.
-const STALLS_US: [u64; 2] = [120_000, 300_000];
 
 /// In microseconds: the time until nodes forget a stall, the time until a stalled master that is probed is fenced
 /// (`ASKED_US`), and a stall that is slightly longer than that (`SHORT_STALL_US`).
@@ -35,34 +31,6 @@ impl World {
         if self.options.ends_idle {
             return self.last_idleness();
         }
-        if self.options.asks_master {
-            return self.last_questions();
-        }
-        self.until(self.now + CALM_US, |_| false);
-        let master = self.ledger.master().expect("a healthy cluster has a master");
-        let before = self.fences.len();
-        if self.rng.chance(500) {
-            self.stall(master, CALM_US);
-            assert!(
-                self.until(self.now + NOTICED_US, |world| world.fences.len() > before),
-                "violated SilenceAdapts: a punctual master is not replaced {NOTICED_US} us after it has stopped"
-            );
-            self.until(self.now + 2 * CALM_US, |_| false);
-        } else {
-            for us in STALLS_US {
-                self.stall(master, us);
-                self.until(self.now + CALM_US, |_| false);
-            }
-            assert!(
-                self.fences.len() == before,
-                "violated SilenceAdapts: a master that had stalled before was replaced for a short stall"
-            );
-            self.count("stalls tolerated");
-        }
-        self.rest_equal();
-    }
-
-    fn last_questions(&mut self) {
         // Stalls the master, and returns whether it is fenced within `us`.
         let stall = |world: &mut World, for_us, us| {
             world.until(world.now + FORGOTTEN_US, |_| false);

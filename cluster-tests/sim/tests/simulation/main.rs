@@ -216,13 +216,10 @@ fn proxies_keep_their_clients_under_faults(length: Length) {
         "handover while clients wait",
         "proxy killed",
         "client of a proxy that stops",
+        "proxy fetches ahead",
+        "piece of a long record",
     ];
-    length.all_happen(&Options::with_proxies(), 40, &wanted);
-    length.all_happen(
-        &Options { fetches_ahead: true, ..Options::with_proxies() },
-        30,
-        &["proxy fetches ahead", "piece of a long record"],
-    );
+    length.all_happen(&Options::with_proxies(), 70, &wanted);
 }
 
 fn local_reads_keep_their_bound_under_faults(length: Length) {
@@ -257,11 +254,7 @@ fn proxies_in_every_kind_of_run(length: Length) {
         8 => Options { physics: Some(ThroughputLimits::FAST), faults_ms: 3000, ..usual() },
         _ => Options::of_seed(seed),
     };
-    let total = length.run(10, 30, |seed| Options {
-        proxies: 2,
-        fetches_ahead: seed % 4 > 1,
-        ..options(seed)
-    });
+    let total = length.run(10, 30, |seed| Options { proxies: 2, ..options(seed) });
     length.demand(&total, &["client of a forgotten proxy"]);
 }
 
@@ -288,8 +281,7 @@ fn planned_work_under_faults(length: Length) {
 }
 
 fn silence_adapts_to_how_punctual_the_master_was(length: Length) {
-    length.all_happen(&Options::with_stalls(), 12, &["election: overdue", "stalls tolerated"]);
-    length.all_happen(&Options::with_questions(), 8, &["silent master asked", "stalls tolerated"]);
+    length.all_happen(&Options::with_stalls(), 20, &["silent master asked", "stalls tolerated"]);
 }
 
 fn idle_nodes_are_cheap_and_alert(length: Length) {
@@ -301,9 +293,7 @@ fn idle_nodes_are_cheap_and_alert(length: Length) {
 fn silence_adapts_under_faults(length: Length) {
     let rare = Some(1_500_000);
     let options = Options { pulses: true, every_us: rare, siege_permille: 0, ..Options::default() };
-    length.all_happen(&options, 24, &["election: overdue"]);
-    let options = Options { asks_master: true, ..options };
-    length.all_happen(&options, 24, &["election: overdue"]);
+    length.all_happen(&options, 48, &["election: overdue"]);
     length.all_happen(&Options { nodes: 5, every_us: None, ..options }, 4, &[]);
     length.all_happen(&Options { pulses: true, every_us: rare, ..Options::with_witness() }, 6, &[]);
 }

@@ -79,7 +79,6 @@ fn obstacles_among_other_faults_lose_nothing(length: Length) {
         .run(2, 16, |seed| Options { proxies: seed as usize % 2, ..Options::with_obstacles() });
     length.demand(&total, &["election: stall"]);
     // A node with a new disk connects to the witness before it knows that as a member.
-    let options =
-        Options { witness: true, judges_progress: true, ..Options::with_member_away(5, 0) };
+    let options = Options { witness: true, ..Options::with_member_away(5, 0) };
     length.run(0, 2, |_| options.clone());
 }

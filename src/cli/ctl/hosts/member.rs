@@ -11,8 +11,6 @@ use packmaster_core::admin::model::{NodeStatus, Status};
 use packmaster_core::admin::problems::{JOIN_WAITING_CODE, REMOVAL_WAITING_CODE};
 use packmaster_core::admin::render;
 use packmaster_core::admin::render::shell::quoted;
-use packmaster_core::admin::status::authority::{KeyHandover, plan_ca_key_handover};
-use packmaster_core::versions::Release;
 use packmaster_proto::admin;
 use packmaster_proto::admin::AdminReply;
 use packmaster_proto::admin::admin_request::Verb as Request;
@@ -243,7 +241,6 @@ fn remove_member(
     let (node, dry_run, reason) = common.node_dry_run_and_reason();
     let before = client.status()?;
     let remove = admin::RemoveMember { node, dry_run, force: *force, reason };
-    copy_ca_key_for_old_release(client, &before, &remove)?;
     let is_leaving = before.node(&common.node).is_some_and(|row| row.is(NodeRole::Leaving));
     let reply = if is_leaving && common.wait {
         AdminReply { message: format!("{} is leaving already", common.node), ..Default::default() }
@@ -280,29 +277,6 @@ fn directory_of_asked_node(
     let directory = EnrolmentDirectory::new(Path::new(own.data_dir.as_ref()?)).ok()?;
     (own.name == node && client.asks_only_this_host() && directory.has_metadata())
         .then_some(directory)
-}
-
-/// A node passes the CA key on before it removes the last holder. Nodes up to 0.4.0 do not, so it is done here.
-fn copy_ca_key_for_old_release(
-    client: &Client,
-    status: &Status,
-    remove: &admin::RemoveMember,
-) -> Result<(), Failure> {
-    let is_old = |own: &NodeStatus| matches!(Release::of(&own.version), Some(Release(0, 2..=4)));
-    if !status.own_node().is_some_and(is_old) {
-        return Ok(());
-    }
-    match plan_ca_key_handover(status, &remove.node, remove.force) {
-        KeyHandover::Refused(why) => Err(Failure::Refused(why)),
-        KeyHandover::Copy { from, to } if !remove.dry_run => {
-            let dry_run = admin::RemoveMember { dry_run: true, ..remove.clone() };
-            request(client, Request::RemoveMember(dry_run), false)?;
-            super::authority::copy_ca_key_to(client, &to.name)?;
-            errln!("{} has passed the CA key on to {}", from.name, to.name);
-            Ok(())
-        }
-        _ => Ok(()),
-    }
 }
 
 fn replace_member_disk(

@@ -4,7 +4,6 @@ use std::fs::File;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-use packmaster_core::admin::model::sentences::recording_id;
 use packmaster_core::admin::model::{NodeStatus, Status};
 use packmaster_core::admin::render::shell::quoted;
 use packmaster_proto::admin::Record;
@@ -71,7 +70,7 @@ pub(super) fn fetch_recording(node: &Client) -> Result<Vec<u8>, Failure> {
             return Ok(packmaster_core::recorder::assemble_file(&[file.into()]));
         }
         file.extend_from_slice(&reply.data);
-        recording = recording_id(reply);
+        recording = reply.recording;
     }
 }
 

@@ -116,16 +116,8 @@ fn check_upgrade(status: &Status, proxies: &[ProxyVersion], program: &str) -> Up
 fn incompatibility_reason(node: &NodeStatus, program: &str) -> Option<String> {
     let name = &node.name;
     let version = printable(&node.version);
-    if version.is_empty() {
-        // A node whose version is unknown is reported by `health_obstacle`.
-        return None;
-    }
-    let Some(formats) = node.formats else {
-        return Some(format!(
-            "{name} runs {version}. Mixing that version with newer nodes stalls all clients. Stop all nodes first, \
-             install {program} on each host, and start them again. The changelog lists what else to adapt."
-        ));
-    };
+    // A node that has reported nothing is named by `health_obstacle`.
+    let formats = node.formats?;
     let theirs =
         ProtocolVersionRange { oldest: formats.protocol_oldest, newest: formats.protocol_newest };
     if formats.directory > DIRECTORY_FORMAT {
@@ -227,7 +219,7 @@ mod tests {
         let roles = ["master", "slave", "learner"];
         for ((node, version), role) in status.nodes.iter_mut().zip(versions).zip(roles) {
             (node.version, node.role) = (version.into(), role.into());
-            node.formats = (version != "0.1.0").then_some(FIRST_FORMATS);
+            node.formats = Some(FIRST_FORMATS);
             (node.answering, node.in_step, node.raft_voter) = (true, true, role != "learner");
         }
         status
@@ -235,11 +227,6 @@ mod tests {
 
     #[test]
     fn learners_come_first_and_the_master_last() {
-        let first = check_upgrade(&running(["0.1.0"; 3]), &[], "0.2.0");
-        assert!(
-            !first.may_proceed && first.obstacles[0].contains("Stop all nodes first"),
-            "{first:?}"
-        );
         let all = check_upgrade(&running(["0.2.0"; 3]), &[], "0.3.0");
         assert!(all.may_proceed && all.nodes_to_upgrade == ["n3", "n2", "n1"], "{all:?}");
         let back = check_upgrade(&running(["0.3.1", "0.2.0", "0.2.0"]), &[], "0.2.0");

@@ -116,26 +116,14 @@ pub(in crate::ctl) fn run(
     let transfer = BackupTransfer::new(client, args.state);
     let answer = write_backup(client, &transfer, args, output);
     if args.state.at.requested_moment().is_none() && !args.state.allow_stale {
-        // The notices only update the status, so a failure is ignored. Nodes of 0.2.0 refuse both.
+        // The notices only update the status, so a failure is ignored.
         if answer.is_ok() {
             let _ = client.look(Verb::NoteBackup(NoteBackup {}));
         } else if let Some(why) = transfer.lack_of_space() {
-            note_refusal(client, why);
+            let _ = client.look(Verb::NoteRefusedBackup(NoteRefusedBackup { why: why.to_owned() }));
         }
     }
     answer
-}
-
-/// Tells one node, which tells the others. Nodes before 0.6.0 refuse the notice, so the other members are tried too.
-fn note_refusal(client: &Client, why: &str) {
-    let note = Verb::NoteRefusedBackup(NoteRefusedBackup { why: why.to_owned() });
-    let is_accepted = |client: &Client| client.look(note.clone()).is_ok();
-    if !is_accepted(client)
-        && let Ok(status) = client.status()
-    {
-        let mut members = status.nodes.iter().filter(|node| node.answering);
-        members.any(|node| is_accepted(&client.only(&node.addresses.peer)));
-    }
 }
 
 fn write_backup(
@@ -241,11 +229,8 @@ fn back_up_to_directory(
         answer.text += "\nnothing was removed: --keep applies only to backups of the present state";
         return Ok(answer);
     }
-    let noted = match client.look(Verb::NoteBackup(NoteBackup {})) {
-        // Nodes before 0.4.0 refuse the request, or answer without data.
-        Err(Failure::Refused(_)) => Ok(BackupNoted::default()),
-        reply => reply.and_then(|reply| BackupNoted::decode(reply.data).map_err(refused)),
-    };
+    let reply = client.look(Verb::NoteBackup(NoteBackup {}));
+    let noted = reply.and_then(|reply| BackupNoted::decode(reply.data).map_err(refused));
     // Without a status, this node may be a copy.
     let noted = problems.and(noted).map_err(|why| {
         refused(format!("{} is complete, but no older backup was removed: {why}", file.display()))

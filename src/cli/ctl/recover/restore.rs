@@ -91,7 +91,6 @@ pub(in crate::ctl) fn run(
 ) -> Result<CtlOutput, Failure> {
     let database = Database::reach(client, options, &args.cluster)?;
     if args.release {
-        // The request has no source, so an older node refuses it.
         let release = Restore { release: true, ..Restore::default() };
         return client.change(Verb::Restore(release)).map(success_output);
     }

@@ -9,7 +9,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use packmaster_core::admin::model::sentences::reports_removal;
+use packmaster_core::node::REMOVED;
 use packmaster_server::config::{RawConfig, RawMember, RawTls};
 use packmaster_server::errln;
 use packmaster_server::runtime::process_info::{IN_PLAYGROUND, PLAYGROUND_RESTARTS};
@@ -226,7 +226,8 @@ impl Node {
             self.child.try_wait().with_context(|| format!("waiting for {}", self.plan.name))?;
         self.exit_noticed_at = status.map(|_| Instant::now());
         let has_succeeded = status.is_some_and(|status| status.success());
-        self.is_removed_from_cluster = has_succeeded && reports_removal(&self.log_tail());
+        // A removed node exits with the same status as one that was stopped.
+        self.is_removed_from_cluster = has_succeeded && self.log_tail().contains(REMOVED);
         Ok(status.map(describe_exit_status))
     }
 

@@ -28,7 +28,6 @@ use crate::tools::last::LastTransaction;
 type Result<T, E = SourceError> = std::result::Result<T, E>;
 
 mod lag_wait;
-mod old_version;
 #[cfg(test)]
 mod tests;
 
@@ -69,8 +68,6 @@ pub struct NoSourceNodeError {
 struct SourceNode {
     address: String,
     remote: RemoteSource,
-    /// For a node of version 0.2.0: connections to the other members.
-    others: old_version::MemberConnections,
 }
 
 struct NodeListing {
@@ -106,7 +103,7 @@ impl ClusterSource {
     /// As `Source::files`, with the details of a failure. If only nodes that lag can be reached, it waits for them.
     pub fn list_files_of_usable_node(&mut self) -> Result<Vec<FileOffer>, NoSourceNodeError> {
         if let Some(node) = &mut self.connected_node {
-            match node.list_files(&self.client, false) {
+            match node.list_files(false) {
                 Ok(listing) => return Ok(self.adopt_listing(listing)),
                 // This node may still be the one with the most data, or the one to wait for.
                 Err(_) if self.allow_stale || node.remote.reported_lag.is_some() => {
@@ -193,7 +190,7 @@ impl ClusterSource {
             has_met_own |= self.cluster_origin_id.is_some()
                 && cluster_origin_of(hello) == self.cluster_origin_id;
             node.remote.ticket = wait.ticket_for(&address);
-            let listed = node.list_files(&self.client, false);
+            let listed = node.list_files(false);
             no_node.was_any_node_reached |= !node.remote.was_refused_for_role;
             match listed {
                 Ok(listing) if self.is_from_same_cluster(&listing) => return Ok((node, listing)),
@@ -285,7 +282,7 @@ impl ClusterSource {
         for address in addresses {
             let connected = SourceNode::connect(address, &self.client);
             let listed = connected.and_then(|mut node| {
-                let listing = node.list_files(&self.client, true)?;
+                let listing = node.list_files(true)?;
                 let newest = &listing.files[0];
                 let last = LastTransaction::read_from_source(&mut node.remote, newest, newest.len)?;
                 let is_readable = !self.failed_addresses.contains(address);
@@ -323,18 +320,16 @@ impl ClusterSource {
 impl SourceNode {
     fn connect(address: &str, client: &Client) -> Result<SourceNode> {
         let remote = RemoteSource::connect_to_node(client, address)?;
-        Ok(SourceNode { address: address.to_owned(), remote, others: Default::default() })
+        Ok(SourceNode { address: address.to_owned(), remote })
     }
 
     /// Lists the node's files, at least one. A majority has confirmed the list, unless `allow_stale` is set.
-    fn list_files(&mut self, client: &Client, allow_stale: bool) -> Result<NodeListing> {
+    fn list_files(&mut self, allow_stale: bool) -> Result<NodeListing> {
         self.remote.allow_stale = allow_stale;
         let files = self.remote.files()?;
-        let listing = match self.remote.provenance() {
-            Some(provenance) => NodeListing { files, provenance },
-            None if allow_stale => old_version::list_unconfirmed_files(self)?,
-            None => old_version::list_majority_confirmed_files(self, client)?,
-        };
+        let provenance = self.remote.provenance();
+        let provenance = provenance.ok_or_else(|| self.remote.source_lost_error("is no node"))?;
+        let listing = NodeListing { files, provenance };
         if listing.files.is_empty() {
             return Err(self.remote.source_lost_error("has no file"));
         }

@@ -13,7 +13,6 @@ use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes};
 use packmaster_core::admin::model::Status;
-use packmaster_core::admin::model::sentences::refusal_code;
 use packmaster_core::admin::render::shell::quoted;
 use packmaster_core::replica::{FileOffer, Provenance, Source, SourceError};
 use packmaster_core::types::Chain;
@@ -213,7 +212,7 @@ impl RemoteSource {
         if reply.id != id {
             return Err(self.source_lost_error("answered a different request"));
         }
-        self.was_refused_for_role = refusal_code(&reply) == RefusalCode::RoleTooLow;
+        self.was_refused_for_role = reply.refusal_code() == RefusalCode::RoleTooLow;
         self.reported_lag = reply.list_lag.as_deref().copied();
         match reply.outcome() {
             Outcome::Done => Ok(reply),

@@ -506,7 +506,7 @@ fn serve_read_only(single: &SingleNodeArgs, file: &Path) -> Result<()> {
         imported::check_earlier_imports(file, None, true)?;
         file
     };
-    let address = address::format_host_port(&single.host, single.port);
+    let address = address::format_host_port(&single.host, single.port());
     let listener = std::net::TcpListener::bind(&address)
         .with_context(|| format!("cannot listen on {address}"))?;
     let objects = past::locate_objects_as_of(file, &past::PointInTime::default())?;

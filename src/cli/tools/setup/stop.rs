@@ -39,12 +39,11 @@ fn directory_to_stop(single: &SingleNodeArgs) -> Result<EnrolmentDirectory> {
         let address = node.status.own_node().map_or("", |own| &own.addresses.durus);
         match single.address.first() {
             Some(given) => single::socket_address(given).is_ok_and(|given| given == address),
-            None => host_and_port(address).is_some_and(|(_, port)| port == single.port),
+            None => host_and_port(address).is_some_and(|(_, port)| port == single.port()),
         }
     };
     let mut all = host::inventory(&[]);
-    let has_port = std::env::args_os().any(|word| word.as_encoded_bytes().starts_with(b"--po"));
-    if !has_port && single.file.is_none() && single.address.is_empty() {
+    if single.port.is_none() && single.file.is_none() && single.address.is_empty() {
         match host::choose(&all, Purpose::Node) {
             Choice::Found(nodes) if nodes[0].distance != Distance::Here => all = nodes,
             Choice::Several(nodes)

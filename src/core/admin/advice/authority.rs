@@ -5,8 +5,8 @@ use packmaster_proto::control::OddityKind;
 use super::{Advice, NodeLocation};
 use crate::admin::model::{NodeStatus, Status};
 use crate::admin::status::authority::{
-    AuthorityStatus, CLOCKS_APART_S_MIN, clock_readings, predates_ca_key_sharing, report,
-    running_holders, skewed_clock_readings,
+    AuthorityStatus, CLOCKS_APART_S_MIN, clock_readings, report, running_holders,
+    skewed_clock_readings,
 };
 use crate::admin::status::maintenance::rfc3339_whole_seconds;
 use crate::admin::view::ClusterView;
@@ -218,13 +218,12 @@ fn advise_second_ca_key_copy(
     authority: &AuthorityStatus,
 ) -> Option<Advice> {
     let [holder] = &authority.holders[..] else { return None };
-    let from = status.node(holder).filter(|node| !predates_ca_key_sharing(node))?;
+    let from = status.node(holder)?;
     let can_take = |node: &&NodeStatus| {
         node.name != *holder
             && node.answering
             && node.is_data_voter()
             && !authority.not_trusting.contains(&node.name)
-            && !predates_ca_key_sharing(node)
     };
     let to = location_of_node(view, status.nodes.iter().find(can_take)?)?;
     Some(Advice::CopyAuthority { at: location_of_node(view, from)?, to })

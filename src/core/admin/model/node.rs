@@ -67,7 +67,7 @@ pub struct NodeStatus {
     pub seen_ms_ago: Option<u64>,
     /// The version of packmaster that it runs.
     pub version: String,
-    /// The formats that the node supports; `null` if it has not reported them, as with version 0.1.0.
+    /// The formats that the node supports; `null` if it has not reported them.
     #[serde(default)]
     pub formats: Option<SupportedVersions>,
     /// Where clients and other nodes reach it.

@@ -21,7 +21,7 @@ enum Obstacle {
     NotCreatable,
 }
 
-/// The node's check of the present archive. None for a node before 0.5.0, and for an archive in S3.
+/// The node's check of the present archive. None for an archive in S3.
 fn reported_archive_access(view: &ClusterView, report: &NodeReport) -> Option<ArchiveDirectory> {
     let url_changed = view.state.settings_changed.get(ARCHIVE_URL);
     report.archive_directory.filter(|check| Some(&check.url_changed) == url_changed)

@@ -113,7 +113,6 @@ pub(super) fn find_slow_master(facts: &Facts<'_>) -> Vec<Finding> {
         0 => String::new(),
         bytes => format!(", which writes {}/s", bytes_text(bytes)),
     };
-    // A leader of 0.8.0 neither hands over nor says why.
     let leader = view.raft_leader.and_then(|id| view.fresh_beat(id));
     let stays = match leader.map_or("", |beat| &beat.report().slow_master_stays) {
         "" => String::new(),

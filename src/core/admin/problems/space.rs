@@ -8,7 +8,7 @@ use crate::admin::listings::generations::oldest_state_if_history_is_short;
 use crate::admin::render::{bytes, format_ms_whole};
 use crate::admin::status::maintenance::rfc3339_whole_seconds;
 use crate::admin::view::ClusterView;
-use crate::control::{ARCHIVE_URL, LOW_SPACE_LEVEL, PACK_ON_LOW_SPACE, State};
+use crate::control::{ARCHIVE_URL, PACK_ON_LOW_SPACE, State};
 use crate::next_step::{NextStep, ctl};
 use crate::policy::commit_space;
 use crate::policy::disk_space::{self, SpaceShortage};
@@ -21,13 +21,11 @@ const DAY_MS: u64 = 86_400_000;
 /// One failure may have been bad luck, and the next attempt follows within seconds.
 const PACK_FAILURES_BEFORE_WARNING: u32 = 2;
 
-/// How much space a node lacks for a pack. None also while the numbers of a node of 0.5.0 do not tell.
+/// How much space a node lacks for a pack. None also while it has not measured its disk.
 pub(in crate::admin) fn shortage(view: &ClusterView, member: &Member) -> Option<SpaceShortage> {
     let id = NodeId(member.id);
     let beat = view.fresh_beat(id)?;
-    let is_settled = beat.pack.is_none() && beat.pack_space.is_none_or(|space| !space.is_measuring);
-    let is_reported = disk_space::reported_sizes(beat).is_some()
-        || (is_settled && (beat.free_bytes, beat.file_bytes) != (0, 0));
+    let is_reported = disk_space::reported_sizes(beat).is_some();
     let is_judged = is_reported && !view.is_witness(id) && !is_waiting_for_base(view, beat);
     disk_space::check(beat).err().filter(|_| is_judged)
 }
@@ -108,7 +106,7 @@ fn due_pack_not_starting(view: &ClusterView) -> Option<Finding> {
             ),
             // Whatever else is in the way has a problem of its own.
             (Err(_), _) => return None,
-            (Ok(_), Err(why)) => describe_not_for_space(view, why),
+            (Ok(_), Err(why)) => describe_not_for_space(why),
             (Ok(_), Ok(_)) => describe_failed_packs(&state)?,
         };
     let name = &member.name;
@@ -127,19 +125,14 @@ fn due_pack_not_starting(view: &ClusterView) -> Option<Finding> {
     Some(Finding::new(text, advice).about(name))
 }
 
-fn describe_not_for_space(view: &ClusterView, why: NotForSpace) -> (String, NextStep) {
+fn describe_not_for_space(why: NotForSpace) -> (String, NextStep) {
     if why == NotForSpace::NoCause {
         let advice = ctl("pack --wait", "frees space now; or enlarge the disk of that node");
         return ("a learner starts a pack only when its disk is full".to_owned(), advice);
     }
-    let knows_setting = |member: &Member| {
-        view.beat(NodeId(member.id)).is_some_and(|beat| beat.command_level >= LOW_SPACE_LEVEL)
-    };
-    let are_upgraded = view.state.members.iter().all(knows_setting);
-    let when = if are_upgraded { "" } else { " once all members are upgraded" };
     let why = format!(
         "removes the garbage, and with it the history. To let the cluster do that by itself, run \
-         `packmaster ctl config set {PACK_ON_LOW_SPACE} on`{when}"
+         `packmaster ctl config set {PACK_ON_LOW_SPACE} on`"
     );
     (format!("the setting {PACK_ON_LOW_SPACE} is off"), ctl("pack --wait", why))
 }

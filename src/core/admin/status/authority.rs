@@ -10,7 +10,6 @@ use crate::admin::model::{NodeStatus, Status};
 use crate::admin::render::shell::printable;
 use crate::admin::view::ClusterView;
 use crate::types::NodeId;
-use crate::versions::Release;
 
 /// The name of the CA's directory, in a data directory.
 pub const CA_DIRECTORY_NAME: &str = "authority";
@@ -92,9 +91,4 @@ pub fn clock_difference_text(other: &str, own: &str, ahead_s: i64) -> String {
 pub fn running_holders(status: &Status) -> impl Iterator<Item = &NodeStatus> {
     let holders = status.authority.iter().flat_map(|authority| &authority.holders);
     holders.filter_map(|name| status.node(name)).filter(|node| node.answering)
-}
-
-/// Whether the member runs a release that shares no invitations with other members, and takes no CA key from them.
-pub fn predates_ca_key_sharing(node: &NodeStatus) -> bool {
-    matches!(Release::of(&node.version), Some(Release(0, 2..=3)))
 }

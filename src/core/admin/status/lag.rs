@@ -38,7 +38,7 @@ fn first_missing_wall_us(view: &ClusterView, node: NodeId, beat: &Beat) -> Optio
         })
     });
     let exact = reported.map(|lacking| (lacking.seq, lacking.wall_us)).max();
-    // Nodes of 0.2.0 report only their newest transaction. The node lacks that one too, so its lag is at least that.
+    // Until that is reported: the node lacks the newest transaction too, so its lag is at least that one's age.
     let tips = view.heard.values().filter(|heard| reported_tip(&heard.beat).seq >= next);
     let times_us = tips.map(|heard| heard.beat.report().tip_wall_us);
     let newer = times_us.filter(|time_us| *time_us > beat.report().tip_wall_us);

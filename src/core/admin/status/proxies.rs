@@ -55,7 +55,7 @@ pub struct ProxyCertificate {
 pub struct ProxyVersion {
     /// As in [`ProxyStatus`].
     pub name: String,
-    /// `null` if the proxy follows a node before 0.6.0.
+    /// `null` if it is not known.
     pub version: Option<String>,
 }
 

@@ -325,7 +325,7 @@ fn lag_has_transactions_bytes_and_seconds() {
     let mut view = cluster(3);
     *edit(&mut view, 3) = beat(97);
     edit(&mut view, 3).report_mut().lag_bytes = 4096;
-    // Nodes of 0.2.0 report only the time of their newest transaction.
+    // At first, only the time of the newest transaction is known.
     view.now_wall_us = beat(100).report().tip_wall_us + 3_000_000;
     let lag = status(&view).node("n3").unwrap().lag;
     assert_eq!((lag.transactions, lag.bytes, lag.seconds), (3, 4096, 3.0));

@@ -25,11 +25,11 @@ pub struct SavedSessions {
     sessions: Vec<SavedSession>,
 }
 
-/// `Session::referenced` of each session. Version 0.3.0 neither writes nor reads it.
+/// `Session::referenced` of each session.
 #[derive(Default, Serialize, Deserialize)]
 pub struct SavedReferences(Vec<(ConnId, RoaringTreemap)>);
 
-/// `Session::thread` of the sessions that have one. Version 0.4.0 neither writes nor reads it.
+/// `Session::thread` of the sessions that have one.
 #[derive(Default, Serialize, Deserialize)]
 pub struct SavedThreads(Vec<(ConnId, ClientThread)>);
 

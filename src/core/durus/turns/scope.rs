@@ -13,7 +13,7 @@ use crate::types::Oid;
 pub struct TurnScope {
     /// The objects that others must not change during the turn. None: all objects.
     pub protected_oids: Option<RoaringTreemap>,
-    /// Those of them over which the client has had conflicts. None: a session before 0.6.0 does not say.
+    /// Those of them over which the client has had conflicts. None: all objects.
     pub contested_oids: Option<RoaringTreemap>,
 }
 

@@ -52,7 +52,7 @@ fn a_drained_master_stays_until_a_node_in_service_is_in_step() {
     fixture.heartbeat_mut(3).in_step = false;
     let refusal =
         fixture.with_view(|_, view| check_successor_for_drain(view, NodeId(1))).unwrap_err();
-    assert!(refusal.0.starts_with(NO_SUCCESSOR), "{refusal}");
+    assert!(refusal.0.starts_with("no node can take over"), "{refusal}");
     fixture.drain(1);
     assert_eq!(fixture.decided_after(0), "");
     fixture.heartbeat_mut(3).in_step = true;

@@ -107,11 +107,10 @@ fn report_damage(fixture: &mut ControllerFixture, contents: [DamageContent; 3]) 
 }
 
 #[test]
-fn damaged_garbage_asks_for_a_pack_if_a_majority_can_build() {
+fn damaged_garbage_asks_for_a_pack() {
     use DamageContent::{Examining, Garbage, Needed, NotExamined};
     let cases = [
         ([Garbage, Garbage, NotExamined], true, true),
-        ([Garbage, NotExamined, NotExamined], false, false),
         ([Garbage, Examining, Needed], false, true),
         ([Needed, Garbage, Garbage], false, true),
     ];

@@ -30,7 +30,7 @@ fn hand_over(fixture: &mut ControllerFixture) -> Result<u64, HandoverObstacle> {
 fn a_majority_must_be_known_to_be_twice_as_fast() {
     assert_eq!(hand_over(&mut with_rates(&[100, 200, 900])), Ok(2));
     assert_eq!(hand_over(&mut with_rates(&[100, 100, 900, 900, 900])), Ok(3));
-    // A node of 0.8.0 reports no rate, like one that has written little.
+    // A node that has written little reports no rate.
     for rates in [[100, 199, 900], [100, 0, 900], [0, 900, 900]] {
         assert_eq!(hand_over(&mut with_rates(&rates)), Err(HandoverObstacle::NoFasterMajority));
     }

@@ -107,7 +107,7 @@ impl FilePresenceChecker {
                 Some(Displaced::WithName(_)) => {}
                 // That check may be queued behind a task that waits for the directory.
                 Some(Displaced::Nameless(why)) => update_data_file_unlinked(Some(why), cx),
-                None => cx.exit(&format!("the Raft log can't be written: {error}"), true),
+                None => cx.fail(&format!("the Raft log can't be written: {error}")),
             },
         }
     }

@@ -149,7 +149,6 @@ pub fn on_heartbeat(from: NodeId, mut beat: Beat, cx: &mut Context) -> HandlerRe
             cx.clock.on_peer_clock(from, report.wall_us);
         }
     }
-    peers::measure_older_peer(from, &mut beat, cx);
     let known = cx.peers.health().heartbeat(from).filter(|known| known.boot == beat.boot);
     let is_new_process = known.is_none();
     if let Some(known) = known {
@@ -320,7 +319,7 @@ pub fn base_heartbeat(cx: &Context) -> Beat {
         raft_commit_unstored: cx.raft.driver().is_commit_unstored(),
         raft_voters: voter::raft_voters_to_report(cx),
         views: voter::views_of_peers(cx),
-        flow: peers::flow_report(cx),
+        flow: Some(peers::flow_report(cx)),
         speed: speed::own_node_speed(cx),
         leaving: cx.shutdown.is_stop_requested(),
         stopped: cx.shutdown.disk_failure_text().unwrap_or_default().to_owned(),

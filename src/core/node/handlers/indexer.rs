@@ -153,7 +153,7 @@ impl Indexer {
         if matches!(cx.setup.disk.exists(INDEX), Ok(true)) {
             local_file::remove_files(vec![INDEX.into()], cx);
         } else if let Some(reason) = scrub.exit_reason {
-            cx.exit(reason, true);
+            cx.fail(reason);
         } else if scrub.has_unverified_prefix && cx.control.data_members().count() > 1 {
             let why = "damage in its file is not repaired, so the next start verifies all of it";
             cx.exit_and_restart(why);

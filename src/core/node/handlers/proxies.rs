@@ -78,8 +78,6 @@ struct ProxyConnection {
     is_reading: bool,
     following_proxy: Option<FollowingProxy>,
     has_current_member_list: bool,
-    /// The proxy follows this node and would leave it after a short silence, so it gets `Busy` during long steps.
-    wants_pongs_while_busy: bool,
     /// The proxy's name, if it belongs to another cluster and reaches no node of that cluster.
     foreign_proxy_name: Option<String>,
     /// The proxy's name and the `Cause`, if its last ping has said that it cannot serve.
@@ -95,7 +93,6 @@ impl ConnectedProxies {
             is_reading: false,
             following_proxy: None,
             has_current_member_list: false,
-            wants_pongs_while_busy: false,
             foreign_proxy_name: None,
             reported_trouble: None,
         };
@@ -146,7 +143,6 @@ impl ConnectedProxies {
                 if let Some(seq) = ping.snapshots_from_seq {
                     self.snapshots_from_seq.insert(id, (Seq(seq), cx.now));
                 }
-                link.wants_pongs_while_busy = ping.takes_busy && cx.setup.timing.stall_ms.is_some();
                 link.foreign_proxy_name =
                     (!ping.stray.is_empty()).then(|| link.display_name(&ping.stray));
                 link.reported_trouble =
@@ -426,7 +422,7 @@ impl ProxyConnection {
             seq: feed::newest_seq_for_proxies(cx).0,
             state: Some(state),
             members: if knows_members { Vec::new() } else { members.to_vec() },
-            sends_busy: self.wants_pongs_while_busy,
+            sends_busy: true,
             lacks_majority: master_lacks_majority(cx),
             commit_ms: speed::time_for_ms(Steps::COMMIT, cx),
             oldest_seq: Some(cx.file.shelf().oldest_known_state().0),

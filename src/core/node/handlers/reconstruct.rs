@@ -48,7 +48,7 @@ use crate::types::{NodeId, Now};
 
 /// An attempt reads the whole file on every node, so the pause after it grows by 1 ms for each this many bytes.
 const FILE_BYTES_PER_BACKOFF_MS: u64 = 10_000;
-/// How often a request is repeated. The first request to a node is not repeated, since version 0.2.0 never answers.
+/// How often a request is repeated.
 const REQUEST_RETRIES_MAX: u32 = 3;
 
 /// The handler that reconstructs this node's damaged file, and compares blocks for other nodes that do the same.
@@ -173,7 +173,7 @@ impl FileReconstructor {
                 && cx.now.since_ms(cx.peers.bulk_answer_awaited_since(*peer, *sent_at))
                     >= REPAIR_PEER_TIMEOUT_MS
             {
-                if attempt.compare_offset > 0 && *resend_count < REQUEST_RETRIES_MAX {
+                if *resend_count < REQUEST_RETRIES_MAX {
                     return attempt.send_compare_request(sums.clone(), resend_count + 1, cx);
                 }
                 attempt.have_all_answered = false;

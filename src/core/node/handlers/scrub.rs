@@ -157,7 +157,7 @@ impl ScrubScheduler {
             if matches!(cx.setup.disk.exists(INDEX), Ok(true)) {
                 self.exit_reason = Some(reason);
             } else {
-                cx.exit(&reason, true);
+                cx.fail(&reason);
             }
         }
     }

@@ -12,6 +12,7 @@ use slog::Logger;
 use crate::clock::ClusterClockEstimator;
 use crate::control::{Settings, State};
 use crate::delays::MASTER_GONE_MS;
+use crate::node::ExitCause;
 use crate::node::state::local_file::{AcknowledgedPosition, PendingDiskTasks};
 use crate::node::state::loss_signs::LossSigns;
 use crate::node::state::members::UnconfirmedMembership;
@@ -201,8 +202,12 @@ impl Context {
     }
 
     /// Makes this process exit. The shell logs the reason. Whatever the step requests after this is dropped.
-    pub fn exit(&mut self, reason: &str, failed: bool) {
-        self.schedule_exit(Action::Exit { reason: reason.to_string(), failed });
+    pub fn exit(&mut self, reason: &str, cause: ExitCause) {
+        self.schedule_exit(Action::Exit { reason: reason.to_string(), cause });
+    }
+
+    pub fn fail(&mut self, reason: &str) {
+        self.exit(reason, ExitCause::Failed);
     }
 
     pub fn exit_and_restart(&mut self, reason: &str) {

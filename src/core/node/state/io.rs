@@ -201,6 +201,17 @@ pub enum Input {
     Enrolment(EnrolmentReport),
 }
 
+/// Why a process exits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ExitCause {
+    /// It was asked to.
+    Stopped,
+    /// The node is no longer a member.
+    Removed,
+    /// It cannot continue.
+    Failed,
+}
+
 /// Something that the shell must do.
 pub enum Action {
     /// Send a message to a peer. It may be lost.
@@ -313,8 +324,8 @@ pub enum Action {
     Exit {
         /// For the log.
         reason: String,
-        /// The exit status is 1 instead of 0.
-        failed: bool,
+        /// Decides the exit status.
+        cause: ExitCause,
     },
     /// Like `Exit`, but then start the node again.
     StartAgain {

@@ -10,13 +10,17 @@ use packmaster_proto::control::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::admin::model::sentences::REMOVED;
 use crate::control::{AUTOMATIC, Member, PROVISIONAL_ID_MIN};
 use crate::delays::NEWCOMER_MS;
+use crate::node::state::io::ExitCause;
 use crate::node::state::{Action, Context, consensus, peers, voter};
 use crate::policy::quorums;
 use crate::replication::quorum::majority;
 use crate::types::{NodeId, Now};
+
+/// Why the process of a removed node exits.
+pub const REMOVED: &str = "this node was removed from the cluster, or has an id that was used before. Its data \
+    directory still has its data. To join, it needs an empty directory, and an id that no node has ever had";
 
 /// Why a peer's message is ignored instead of being given to a handler.
 pub enum IgnoreReason {
@@ -374,7 +378,7 @@ pub fn live_raft_leader(cx: &Context) -> Option<NodeId> {
 pub fn on_members_reported(members: Vec<MemberMessage>, last_node: u64, cx: &mut Context) {
     let me = cx.setup.id.0;
     if last_node >= me && members.iter().all(|member| member.id != me) && !cx.has_exited() {
-        return cx.exit(REMOVED, false);
+        return cx.exit(REMOVED, ExitCause::Removed);
     }
     connect_to_newer_members(members, cx);
 }
@@ -414,7 +418,7 @@ pub fn exit_if_removed(cx: &mut Context) {
         }
     };
     if is_gone && cx.control.applied() > 0 && !cx.has_exited() {
-        cx.exit(REMOVED, false);
+        cx.exit(REMOVED, ExitCause::Removed);
     }
 }
 

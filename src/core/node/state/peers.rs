@@ -20,7 +20,6 @@ use crate::node::state::{Context, consensus};
 use crate::plausible::{
     OID_AHEAD_MAX, PeerClaimCounter, PeerOddityLog, SEQ_AHEAD_MAX, not_far_ahead,
 };
-use crate::policy::catch_up::CatchUpMeter;
 use crate::replication::quorum::Durability;
 use crate::types::{Epoch, NodeId, Now, Seq};
 
@@ -28,7 +27,7 @@ mod catch_up;
 mod flow;
 mod idle;
 
-pub use catch_up::{catch_up_goal, measure_older_peer};
+pub use catch_up::catch_up_goal;
 pub use flow::{check_links_for_stalls, flow_report};
 pub use idle::{can_pulses_replace_timers, idle_heartbeat_ms, is_repeated};
 
@@ -43,8 +42,6 @@ pub struct Peers {
     /// The pulses of the peers take the place of periodic timers (`router::doze`).
     is_dozing: bool,
     last_stall_check: flow::StallCheckResult,
-    /// For each peer that does not measure how long it needs to catch up: its boot, and the meter of that process.
-    meters_of_older_peers: BTreeMap<NodeId, (u64, CatchUpMeter)>,
     /// What peers claim, if a single message does not prove it.
     unproved_claims: PeerClaimCounter,
     /// Implausible values from peers, and anything else that is unusual about them.
@@ -71,7 +68,6 @@ impl Peers {
             idle_detector: idle::IdleDetector::default(),
             is_dozing: false,
             last_stall_check: flow::StallCheckResult::default(),
-            meters_of_older_peers: BTreeMap::new(),
             unproved_claims: PeerClaimCounter::default(),
             oddities: PeerOddityLog::default(),
             early_registrations: BTreeMap::new(),
@@ -252,9 +248,8 @@ pub fn on_certificate_report(mut report: CertificateReport, cx: &mut Context) {
 
 /// Whether requests can be expected to reach this master, and its answers to come back.
 pub fn is_master_reachable(master: NodeId, cx: &Context) -> bool {
-    let is_overdue = cx.setup.timing.stall_ms.is_some() && cx.peers.health.is_overdue(master);
     (master == cx.setup.id || is_peer_alive(master, cx))
-        && !is_overdue
+        && !cx.peers.health.is_overdue(master)
         && !cx.peers.last_stall_check.is_cut_off_from_master
 }
 

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::admin::rfc3339;
 use crate::delays::{STOP_PATIENCE_MS, STOP_PATIENCE_MS_MAX};
 use crate::failover::speed::Steps;
+use crate::node::ExitCause;
 use crate::node::state::{Context, peers, speed};
 use crate::policy::quorums::reports_needed;
 use crate::storage::DiskError;
@@ -56,7 +57,7 @@ pub fn hand_over_and_exit_if_stopping(cx: &mut Context) {
         }
         return;
     }
-    cx.exit("stopped on request", false);
+    cx.exit("stopped on request", ExitCause::Stopped);
 }
 
 /// Whether other nodes can take over. They cannot if this node takes no part, or if they are too few for an
@@ -84,11 +85,11 @@ pub fn on_append_failed(error: &DiskError, cx: &mut Context) {
 /// holds. The next start reads and verifies the files.
 pub fn on_disk_failed(error: &DiskError, cx: &mut Context) {
     if let Some(Displaced::WithName(why)) = Displaced::from_error(error) {
-        return cx.exit(&why, true);
+        return cx.fail(&why);
     }
     if error.is_no_space() {
         let when = rfc3339(cx.now.wall_us).unwrap_or_default();
         cx.shutdown.disk_failure_text = Some(format!("{error}; it stopped at {when}"));
     }
-    cx.exit(&format!("disk failed: {error}"), true);
+    cx.fail(&format!("disk failed: {error}"));
 }

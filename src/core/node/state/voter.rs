@@ -66,8 +66,6 @@ pub struct Voter {
     rejoin_help_timers: BTreeMap<NodeId, RetryTimer>,
     /// Disks of members that were replaced by a command which this node has not applied yet (`disks`).
     newer_disks: BTreeMap<NodeId, DiskReplacement>,
-    /// When this node last gave up leading Raft, since a member did not know its disk.
-    stale_member_transfer_timer: RetryTimer,
 }
 
 impl Voter {
@@ -94,7 +92,6 @@ impl Voter {
             rejoined_boot_by_member: BTreeMap::new(),
             rejoin_help_timers: BTreeMap::new(),
             newer_disks: BTreeMap::new(),
-            stale_member_transfer_timer: RetryTimer::default(),
         }
     }
 

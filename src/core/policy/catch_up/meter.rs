@@ -123,11 +123,6 @@ impl CatchUpMeter {
         }
     }
 
-    /// `Beat::pace_bytes`, which a Raft leader of 0.8.0 reads.
-    pub fn pace_bytes(&self) -> u64 {
-        self.pace.bytes().filter(|bytes| *bytes > PACE_BYTES_MIN).unwrap_or(0)
-    }
-
     /// Takes the node's newest heartbeat. `goal` is None while no master is heard.
     ///
     /// An election may wait for this node's disk. So the measurement then goes on with the last goal, but that cannot

@@ -30,7 +30,7 @@ struct Setting {
     upload_unheard_ms: Option<u64>,
     /// The oldest state that each node can read.
     oldest_seqs: [Option<u64>; 3],
-    /// What all nodes report; None: they run 0.6.0.
+    /// What all nodes report.
     voters: Option<RaftVoters>,
 }
 
@@ -174,7 +174,6 @@ fn a_stored_commit_that_waits_for_every_voter_leaves_the_proxy_ready() {
 
 #[test]
 fn a_move_that_would_end_a_snapshot_waits_for_at_most_its_time() {
-    // A node before 0.6.0 does not say what it can read.
     for (oldest_seq, waits) in [(Some(5), false), (Some(6), true), (None, true)] {
         let mut setting = Setting::new([(SLAVE, 100), (SLAVE, 100), (MASTER, 100)], None);
         assert_eq!(setting.after(100), Some(0));

@@ -9,7 +9,6 @@ fn seconds_until_exit(has_link: bool) -> u64 {
         nodes: vec!["db1:3972".into()],
         limits: Limits::default(),
         cache_bytes_max: 0,
-        fetches_ahead: false,
         piece_bytes: 0,
         block_oids: 1,
         sent_again_bytes_max: 0,

@@ -11,9 +11,8 @@ use crate::types::{Epoch, Now};
 /// The master to which requests go, and how it takes long commits.
 pub(super) struct Receiver<'a> {
     pub epoch: Epoch,
-    /// A longer commit is not repeated, and travels as a draft if the master takes those.
+    /// A longer commit is not repeated, and travels as a draft.
     pub again_bytes_max: u64,
-    pub takes_drafts: bool,
     pub memory_limit: Option<&'a MemoryLimit>,
 }
 
@@ -94,7 +93,7 @@ impl UnansweredRequest {
         }
         self.records_sent_in = Some(to.epoch);
         self.records_first_sent_in.get_or_insert(to.epoch);
-        if is_long && to.takes_drafts {
+        if is_long {
             let drafted =
                 ForwardedCommit { form: CommitForm::ToBeDrafted, ..ForwardedCommit::clone(commit) };
             return RequestToMaster::Commit(Arc::new(drafted));
@@ -103,11 +102,9 @@ impl UnansweredRequest {
     }
 
     /// Takes a `MasterAnswer::SendRecords`, if it refers to the last copy of the commit. Several `CommitAgain` may have
-    /// queued behind an earlier copy, and each gets that answer. A master of 0.1.0 does not name the copy: `copy` is 0.
+    /// queued behind an earlier copy, and each gets that answer.
     pub fn on_records_wanted(&mut self, epoch: Epoch, copy: u32) {
-        if (self.is_outcome_query_sent && [self.copies, 0].contains(&copy))
-            || mutant!(SentForEachAnswer)
-        {
+        if (self.is_outcome_query_sent && copy == self.copies) || mutant!(SentForEachAnswer) {
             self.sent = None;
             self.invited_in = Some(epoch);
         }

@@ -26,7 +26,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::net::bind::{AcceptedStream, ClientSocket};
-use crate::net::commit_frames::{DraftFrame, OversizedCommitSkipper, arrival_of_frame, take_frame};
+use crate::net::commit_frames::{DraftFrame, arrival_of_frame, take_frame};
 use crate::net::frame::{self, FrameError, FrameReader};
 use crate::runtime::pulse_clock::until_next_pulse;
 use crate::runtime::reactor::{self, InputSender, ReadStatus, SocketInputSource};
@@ -50,7 +50,7 @@ pub struct ProxyLinks {
     last_link_id: Arc<AtomicU64>,
     to_core: InputSender,
     unsent_bytes_max: usize,
-    skipper: OversizedCommitSkipper,
+    frame_bytes_max: u32,
     last_rounds: Arc<Mutex<LastRounds>>,
 }
 
@@ -87,7 +87,7 @@ impl ProxyLinks {
             last_link_id: Arc::default(),
             to_core,
             unsent_bytes_max,
-            skipper: OversizedCommitSkipper::new(None),
+            frame_bytes_max: frame::bytes_max(Lane::Requests),
             last_rounds: Arc::new(Mutex::new(LastRounds {
                 any: Instant::now(),
                 with_work: Instant::now(),
@@ -95,9 +95,11 @@ impl ProxyLinks {
         }
     }
 
-    /// For a node with a memory limit.
-    pub(crate) fn skipping_commits_over(self, bytes: Option<u64>) -> ProxyLinks {
-        ProxyLinks { skipper: OversizedCommitSkipper::new(bytes), ..self }
+    /// For a node with a memory limit. A proxy announces a longer commit first, and is told not to send it.
+    pub(crate) fn with_commit_limit(self, commit_bytes: Option<u64>) -> ProxyLinks {
+        // The objects that the client has read may take as many bytes as the records.
+        let limit = commit_bytes.and_then(|bytes| u32::try_from(bytes.saturating_mul(2)).ok());
+        ProxyLinks { frame_bytes_max: self.frame_bytes_max.min(limit.unwrap_or(u32::MAX)), ..self }
     }
 
     /// Carries messages between the connection and the core. Returns why the link ended.
@@ -141,7 +143,7 @@ impl ProxyLinks {
             link: link.clone(),
             partial_frame,
             version,
-            skipper: self.skipper,
+            frame_bytes_max: self.frame_bytes_max,
         };
         let _attached = self.to_core.attach(Box::new(read_half));
         tokio::select! {
@@ -305,7 +307,7 @@ struct ReadHalf {
     link_id: LinkId,
     link: Arc<Link>,
     partial_frame: BytesMut,
-    skipper: OversizedCommitSkipper,
+    frame_bytes_max: u32,
 }
 
 impl ReadHalf {
@@ -322,12 +324,7 @@ impl ReadHalf {
             None => self.partial_frame.extend_from_slice(bytes),
             Some(records) => lock(records).open(bytes, &mut self.partial_frame)?,
         }
-        let max = frame::bytes_max(Lane::Requests);
-        loop {
-            while let Some(announcement) = self.skipper.skip(&mut self.partial_frame) {
-                out.push(Input::Link { link, message: announcement.into() });
-            }
-            let Some(frame) = take_frame(&mut self.partial_frame, max)? else { break };
+        while let Some(frame) = take_frame(&mut self.partial_frame, self.frame_bytes_max)? {
             let mut message: Box<LinkMessage> = frame::decode("message of a link", frame)?;
             if let Some(Kind::Follow(follow)) = &mut message.kind {
                 follow.version.clone_from(&self.version);

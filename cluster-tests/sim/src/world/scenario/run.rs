@@ -143,7 +143,6 @@ impl Setup {
     /// Nodes look for stalled links. They send pulses, so they are heard even while their heartbeats do not arrive.
     pub fn detecting_stalls(&mut self) -> &mut Setup {
         self.options.pulses = true;
-        self.options.judges_progress = true;
         self
     }
 
@@ -155,7 +154,6 @@ impl Setup {
 
     /// Nodes and clients are as patient as slow links need.
     pub fn for_slow_links(&mut self) -> &mut Setup {
-        self.options.asks_master = true;
         self.detecting_stalls().with_shipped_wait_limit()
     }
 

@@ -101,13 +101,7 @@ fn await_new_certificate_serial(client: &Client, before: &NodeStatus) -> Option<
         let status = client.status().ok()?;
         let node = status.node(&before.name).filter(|node| node.disk_id != before.disk_id)?;
         let certificate = node.certificate.as_ref()?;
-        // A node of 0.4.0 does not name its disk.
-        let is_new = if certificate.disk_id.is_some() {
-            certificate.disk_id == node.disk_id
-        } else {
-            node.in_step
-        };
-        if is_new { certificate.serial.clone() } else { None }
+        certificate.serial.clone().filter(|_| certificate.disk_id == node.disk_id)
     };
     let began = Instant::now();
     loop {

@@ -36,7 +36,7 @@ pub(super) struct RotationResult {
 /// The tolerated difference between clocks. It puts a backup on the right day, or on an adjacent one.
 const CLOCK_SKEW_US_MAX: u64 = 3_600_000_000;
 
-/// Why no backup may be removed now. `noted` is empty if the node is older than 0.4.0.
+/// Why no backup may be removed now.
 pub(super) fn reason_to_skip_rotation(
     noted: &BackupNoted,
     plan: &TransferPlan,

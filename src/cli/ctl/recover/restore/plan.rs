@@ -6,7 +6,6 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
-use packmaster_core::admin::model::sentences::refusal_code;
 use packmaster_core::admin::model::words::NodeRole;
 use packmaster_core::admin::model::{NodeStatus, Status};
 use packmaster_core::admin::render::shell::{printable, quoted};
@@ -102,7 +101,7 @@ fn request_preview(node: &Client, state: State) -> Result<RestorePreview, NoPlan
     let request = PlanRestore { plan: fastrand::u64(1..), state: Some(state) };
     loop {
         let reply = node.query_unchecked(Verb::PlanRestore(request))?;
-        let is_state_too_old = refusal_code(&reply) == RefusalCode::StateTooOld;
+        let is_state_too_old = reply.refusal_code() == RefusalCode::StateTooOld;
         let reply =
             require_success(reply).map_err(|failure| NoPlan { failure, is_state_too_old })?;
         if !reply.json.is_empty() {

@@ -1,6 +1,6 @@
 //! Decides what must happen to the CA key before a member is removed.
 
-use super::{AuthorityStatus, predates_ca_key_sharing, running_holders};
+use super::{AuthorityStatus, running_holders};
 use crate::admin::model::words::NodeRole;
 use crate::admin::model::{NodeStatus, Status};
 use crate::admin::render::shell::quoted;
@@ -71,18 +71,12 @@ fn choose_ca_key_recipient<'a>(
     authority: &AuthorityStatus,
 ) -> KeyHandover<'a> {
     let name = &from.name;
-    if predates_ca_key_sharing(from) {
-        return KeyHandover::Refused(format!(
-            "{name} alone has the CA key, and runs a release that cannot pass it on: upgrade it first"
-        ));
-    }
     let can_take = |node: &&NodeStatus| {
         node.id != from.id
             && node.answering
             && node.raft_voter
             && !node.is(NodeRole::Leaving)
             && !authority.not_trusting.contains(&node.name)
-            && !predates_ca_key_sharing(node)
     };
     // `packmaster leave` removes all members but the one that it asks.
     let preference = |node: &&NodeStatus| (!node.is_data_voter(), node.name != status.answered_by);

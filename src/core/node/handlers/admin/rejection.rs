@@ -5,7 +5,7 @@ use packmaster_proto::admin::{AdminReply, AdminRequest, RefusalCode, TryAgain};
 use packmaster_proto::control::Seen;
 
 use super::reply;
-use crate::control::Refusal;
+use crate::control::{NO_MASTER, Refusal};
 use crate::node::state::Context;
 use crate::policy::pack_start::StartObstacle;
 
@@ -45,7 +45,9 @@ impl Rejection {
     /// which includes the automatic steps of an earlier change.
     pub(super) fn from_state_machine(why: Refusal, seen: &Seen, cx: &Context) -> Rejection {
         let is_overtaken = seen.members_changed != cx.control.members_changed();
-        if is_overtaken || cx.control.mastership().is_none() {
+        if why.0 == NO_MASTER {
+            Rejection::caused_by_election(why)
+        } else if is_overtaken || cx.control.mastership().is_none() {
             Rejection::retry_soon(why)
         } else {
             why.into()

@@ -27,15 +27,6 @@ pub(super) fn plan_restore(
         bytes_max: restore.source.as_ref().and_then(|source| source.file_bytes),
     };
     view.pack_facts().check_start(purpose).map_err(Rejection::from_pack_check)?;
-    let beats = cx.control.members().filter_map(|member| view.heartbeat(member.id));
-    let mut proxies = beats.flat_map(|beat| &beat.report().proxies);
-    if let Some(old) = proxies.find(|proxy| !proxy.knows_restores) {
-        return Err(format!(
-            "the proxy {} runs a version that does not support restores: upgrade it first",
-            old.name
-        )
-        .into());
-    }
     let generation = cx.control.generation().ok_or("there is no generation yet")?.number.next().0;
     let start = Some(PackStart { generation, asked_by, after: seen.packs_changed });
     let kind = CommandKind::RestoreStart(RestoreStart { start, source: restore.source });

@@ -200,7 +200,7 @@ impl DurusClientHandler {
 
 /// A node also forgets the name of a client that has left.
 fn name_for_people(name: &str) -> &str {
-    if name.is_empty() { "a client that has left, or of an older node or proxy" } else { name }
+    if name.is_empty() { "a client that has left" } else { name }
 }
 
 fn longest_waits(tallies: [&mut WaitTally; 2]) -> Vec<WaitingClient> {

@@ -66,7 +66,6 @@ impl Chases {
     pub fn fill_heartbeat(&self, beat: &mut Beat) {
         beat.outrun = self.outrun();
         beat.catch_up = Some(self.catch_up.report());
-        beat.pace_bytes = self.catch_up.pace_bytes();
     }
 
     pub fn has_lasting_lag(&self) -> bool {

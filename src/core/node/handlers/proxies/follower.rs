@@ -37,7 +37,6 @@ pub struct FollowingProxy {
     is_admitted: bool,
     /// Commits based on a transaction before this one may have read data that is lost.
     oldest_valid_commit_base: Seq,
-    supports_restores: bool,
     version: String,
     /// The epoch in which a client of the proxy has got a turn for its transfer, and when.
     transfer_turn: Option<(Epoch, Now)>,
@@ -62,7 +61,6 @@ impl FollowingProxy {
             held_register_reply: None,
             is_admitted: claim.is_none(),
             oldest_valid_commit_base: Seq(follow.proved_from),
-            supports_restores: follow.knows_restores,
             version: follow.version.clone(),
             transfer_turn: None,
             arrival_timer: RetryTimer::default(),
@@ -106,8 +104,7 @@ impl FollowingProxy {
             version: self.version.clone(),
             clients: self.client_count,
             unproved: !self.is_position_verified(),
-            knows_restores: self.supports_restores
-                || self.claimed_position.is_none() && self.enrolled_at_raft_index == 0,
+            knows_restores: true,
             certificate_name: self.certificate_name_and_expiry.0.clone(),
             certificate_expires_s: self.certificate_name_and_expiry.1,
         }

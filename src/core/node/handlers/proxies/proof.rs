@@ -4,8 +4,8 @@
 //! that. Only a proxy that kept running remembers the lost history. So a proxy names the chain at its position,
 //! and the node compares it with its own.
 //!
-//! That is impossible if packs have removed the file with that chain, or if the proxy is of version 0.2.0. Then it is
-//! enough that this process has seen the proxy in its history before, since no process outlives the reset of its disk.
+//! That is impossible if packs have removed the file with that chain. Then it is enough that this process has seen the
+//! proxy in its history before, since no process outlives the reset of its disk.
 
 use packmaster_proto::proxy::Follow;
 use serde::{Deserialize, Serialize};

@@ -9,6 +9,7 @@ use prost::Message as _;
 
 use super::*;
 use crate::delays::DAMAGED_TAIL_PATIENCE_MS;
+use crate::node::ExitCause;
 use crate::node::handlers::role::{Role, slave};
 use crate::node::state::{VotingEligibilityChange, local_file, voter};
 use crate::node::testing::{asked_for, carry_out, first_of, says};
@@ -407,7 +408,9 @@ fn a_damaged_end_that_differs_from_the_masters_is_cut_off_or_left_to_the_next_st
             fixture.core.cx.voter.unrecovered_loss().is_none() && !fixture.core.cx.has_exited()
         );
         let out = fixture.wait(200);
-        let exits = out.iter().any(|action| matches!(action, Action::Exit { failed: true, .. }));
+        let exits = out
+            .iter()
+            .any(|action| matches!(action, Action::Exit { cause: ExitCause::Failed, .. }));
         assert_eq!((exits, fixture.core.cx.has_exited()), (!goes_on, !goes_on));
         if goes_on {
             assert_eq!(fixture.core.cx.voter.unrecovered_loss().unwrap().bound, Some(tip));

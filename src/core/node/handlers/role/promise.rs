@@ -53,7 +53,7 @@ impl Role {
             return; // the leader asks again soon
         }
         if let Some(why) = voter::replaced_data_file_error(cx) {
-            return cx.exit(&why, true);
+            return cx.fail(&why);
         }
         let next = cx.file.next_complete();
         let report = FenceReport {

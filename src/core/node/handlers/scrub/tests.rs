@@ -4,6 +4,7 @@ use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminRequest, Outcome, Verify as VerifyVerb};
 
 use super::*;
+use crate::node::ExitCause;
 use crate::node::state::{RepairBlocker, VotingEligibilityChange, local_file};
 use crate::node::testing::{carry_out, elect_second, first_of, own_generation, setup_of};
 use crate::node::{Core, Input, Setup, start};
@@ -137,7 +138,7 @@ fn damaged(nodes: u64) -> (Core, Vec<Action>) {
 fn a_node_with_peers_stops_if_its_file_is_damaged() {
     let (core, out) = damaged(3);
     assert!(core.cx.has_exited());
-    let told = |it: &Action| matches!(it, Action::Exit { reason, failed: true } if reason.contains("repairs"));
+    let told = |it: &Action| matches!(it, Action::Exit { reason, cause: ExitCause::Failed } if reason.contains("repairs"));
     assert!(out.iter().any(told));
 }
 
@@ -221,7 +222,9 @@ fn the_index_is_removed_before_a_node_stops_because_of_a_wrong_chain() {
     step(&mut core, at(4), Input::JobDone { job, result: Err(wrong.into()) });
     assert!(!core.cx.has_exited() && !disk.exists(INDEX).unwrap());
     let out = step(&mut core, at(300_000), Input::Tick);
-    assert!(out.iter().any(|action| matches!(action, Action::Exit { failed: true, .. })));
+    assert!(
+        out.iter().any(|action| matches!(action, Action::Exit { cause: ExitCause::Failed, .. }))
+    );
 }
 
 #[test]

@@ -156,7 +156,7 @@ pub fn on_raft_done(number: u64, result: Result<(), DiskError>, cx: &mut Context
     }
     match result {
         Ok(()) => cx.raft.driver.persisted(number),
-        Err(error) => cx.exit(&format!("the Raft log can't be written: {error}"), true),
+        Err(error) => cx.fail(&format!("the Raft log can't be written: {error}")),
     }
     // A member that leaves waits until this node has stored its departure.
     if cx.control.members().any(|member| cx.control.is_leaving(member.id)) {
@@ -417,7 +417,7 @@ pub fn install_state_snapshot(snapshot: &[u8], cx: &mut Context) -> Option<State
         Ok(state) => format!("its state is of index {}, and Raft is at {applied}", state.applied()),
         Err(error) => error.to_string(),
     };
-    cx.exit(&format!("can't read the leader's snapshot: {error}"), true);
+    cx.fail(&format!("can't read the leader's snapshot: {error}"));
     None
 }
 
@@ -435,7 +435,7 @@ pub fn known_command(index: u64, bytes: &[u8], cx: &mut Context) -> Option<Comma
         "the cluster has agreed on a command that this node's program (version {version}) does not know (Raft index \
          {index}: {why}): the program is older than the cluster's. {INSTALL_NEWER}"
     );
-    cx.exit(&why, true);
+    cx.fail(&why);
     None
 }
 

@@ -54,7 +54,7 @@ pub fn cut_file_back(point: Tip, whose: &str, cx: &mut Context) {
             // After the repair the file is cut again, and the losses are counted again.
             return cx.unreported_cut_tails.truncate(unreported);
         }
-        return cx.exit(&format!("can't read the file while cutting it back: {error}"), true);
+        return cx.fail(&format!("can't read the file while cutting it back: {error}"));
     }
     cx.file.commit_checker.forget_transactions_after(point.seq);
     // The disk may still be writing transactions before the point. These are not durable yet.

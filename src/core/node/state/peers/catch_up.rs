@@ -1,11 +1,10 @@
-//! Gives the meters of `policy::catch_up` their goal, and measures the peers that do not measure themselves.
+//! Gives the meter of `policy::catch_up` its goal.
 
 use packmaster_proto::control::Beat;
 
 use super::live_heartbeat;
 use crate::node::state::Context;
-use crate::policy::catch_up::{CatchUpMeter, Goal};
-use crate::types::NodeId;
+use crate::policy::catch_up::Goal;
 
 /// What all nodes have to reach, by the file that has most of what is committed. None unless the master is
 /// heard in its epoch.
@@ -32,19 +31,4 @@ pub fn catch_up_goal(cx: &Context) -> Option<Goal> {
     };
     let beats = cx.control.data_members().filter_map(|member| live_heartbeat(member.id, cx));
     beats.filter(is_in_epoch).map(goal_of).chain([own]).max()
-}
-
-/// Adds the measure to a heartbeat of a release before 0.9.0.
-pub fn measure_older_peer(from: NodeId, beat: &mut Beat, cx: &mut Context) {
-    if beat.catch_up.is_some() {
-        cx.peers.meters_of_older_peers.remove(&from);
-        return;
-    }
-    let goal = catch_up_goal(cx).map(|goal| goal.max(Goal::of(beat)));
-    let (boot, meter) = cx.peers.meters_of_older_peers.entry(from).or_default();
-    if *boot != beat.boot {
-        (*boot, *meter) = (beat.boot, CatchUpMeter::default());
-    }
-    meter.observe(beat, None, goal, cx.now);
-    beat.catch_up = Some(meter.report());
 }

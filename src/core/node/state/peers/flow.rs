@@ -27,24 +27,26 @@ pub(super) struct StallCheckResult {
     pub(super) stalled_peers: Vec<NodeId>,
 }
 
-/// The state of the links, for this node's heartbeats. None if this node does not check links.
-pub fn flow_report(cx: &Context) -> Option<FlowReport> {
+/// The state of the links, for this node's heartbeats.
+pub fn flow_report(cx: &Context) -> FlowReport {
     let timing = &cx.setup.timing;
     let health = &cx.peers.health;
     let is_heard = |id| {
         health.peer(id).is_some_and(|peer| cx.now.since_ms(peer.last_heard) < timing.silence_ms)
     };
-    Some(cx.peers.stall_detector.flow_report(is_heard, StallTimeouts::of(timing)?, cx.now))
+    cx.peers.stall_detector.flow_report(is_heard, StallTimeouts::of(timing), cx.now)
 }
 
 /// Checks whether data flows on each link, and sends keepalives. To be called at every tick of Raft.
 pub fn check_links_for_stalls(cx: &mut Context) {
-    let Some(before) = flow_report(cx) else { return };
-    let Some(limits) = StallTimeouts::of(&cx.setup.timing) else { return };
-    feed_stall_detector(&before, limits, cx);
+    let before = flow_report(cx);
+    feed_stall_detector(&before, StallTimeouts::of(&cx.setup.timing), cx);
     send_keepalives(cx);
-    let own =
-        Beat { flow: flow_report(cx), views: cx.peers.health.views(cx.now), ..Beat::default() };
+    let own = Beat {
+        flow: Some(flow_report(cx)),
+        views: cx.peers.health.views(cx.now),
+        ..Beat::default()
+    };
     update_stalled_peers(&own, cx);
     if own.flow != Some(before) {
         cx.request_heartbeat();
@@ -76,8 +78,8 @@ fn feed_stall_detector(own: &FlowReport, limits: StallTimeouts, cx: &mut Context
     for id in peers {
         let peer = cx.peers.health.peer(id).filter(|peer| now.since_ms(peer.last_heard) < heard_ms);
         let Some((beat, _)) = peer.and_then(|peer| peer.beat.as_ref()) else { continue };
-        // A peer of 0.3.0 sends no keepalives, and neither does one that does not know this member yet.
-        if beat.flow.is_none() || beat.views.iter().all(|view| view.node != cx.setup.id.0) {
+        // A peer that does not know this member yet sends no keepalives.
+        if beat.views.iter().all(|view| view.node != cx.setup.id.0) {
             continue;
         }
         let expected_data = data_expected_from(id, beat, cx);
@@ -119,7 +121,6 @@ fn send_keepalives(cx: &mut Context) {
         if !super::is_peer_alive(id, cx) && !mutant!(DeafPeerIgnored) {
             continue;
         }
-        // A peer of 0.3.0 would close the connection.
         let Some(flow) = cx.peers.health.heartbeat(id).and_then(|beat| beat.flow.as_ref()) else {
             continue;
         };

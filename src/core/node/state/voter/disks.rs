@@ -4,7 +4,7 @@
 //! messages. It stops doing both when the accused member's state has a committed replacement of exactly the disk that
 //! the accuser knows, later than the accuser's state (`control::replacements`):
 //!
-//! * The accused member ignores everything that the accuser says about it. This needs only what 0.2.0 sends as well.
+//! * The accused member ignores everything that the accuser says about it.
 //! * The accuser finds the replacement in the member's heartbeats. It withdraws its claims, and listens to the new
 //!   disk, which may be the Raft leader or need its vote. That is safe: the model `raft_rejoin` lets a node hear both
 //!   disks until it has the replacement.
@@ -16,7 +16,6 @@ use bytes::Bytes;
 use packmaster_proto::control::{Beat, PeerView, Replacements};
 use serde::{Deserialize, Serialize};
 
-use crate::delays::LEADER_HANDOVER_AGAIN_MS;
 use crate::node::state::{Context, members, peers};
 use crate::types::NodeId;
 
@@ -52,12 +51,8 @@ pub fn record_replacement_disk(
         return;
     }
     let applied = cx.raft.driver().applied();
-    let is_newer = match &beat.replacements {
-        Some(theirs) => is_disk_replaced_since(theirs, from, &known, applied),
-        // Version 0.2.0 reports no replacements. A replaced disk never applies the command that replaces it, so such a
-        // disk is ahead of this node only after a rollback.
-        None => beat.raft_applied > applied && !cx.control.replacements().was_disk_of(from, &disk),
-    };
+    let is_replaced = |theirs| is_disk_replaced_since(theirs, from, &known, applied);
+    let is_newer = beat.replacements.as_ref().is_some_and(is_replaced);
     if is_newer && has_same_rescues(beat, cx) {
         cx.voter.newer_disks.insert(from, DiskReplacement { old_uuid: known, new_uuid: disk });
     } else if unapplied_replacement_disk(from, cx) == Some(disk) {
@@ -80,33 +75,10 @@ pub(super) fn tag_view_with_disk(view: &mut PeerView, cx: &Context) {
         view.acked_seq = 0;
         return;
     }
-    // A node of 0.2.0 believes any accuser. So this node first waits for what the member reports about its disk.
+    // The member's heartbeat may show that its disk was replaced, so this node makes no claim before it has one.
     if peers::live_heartbeat(id, cx).is_some() || members::unexpected_disk_of(id, cx).is_some() {
         let disk = cx.control.member(id).and_then(|member| member.disk_uuid);
         view.disk_uuid = disk.map_or_default(|uuid| Bytes::copy_from_slice(&uuid));
-    }
-}
-
-/// Transfers Raft leadership to a voter whose disk a stale member knows. A member of 0.2.0 ignores a leader of which it
-/// knows only a former disk.
-pub(super) fn transfer_lead_for_stale_member(stale: &Beat, cx: &mut Context) {
-    if stale.replacements.is_some() || stale.quarantined.is_some() || !cx.raft.driver().is_leader()
-    {
-        return;
-    }
-    let is_known = |id: NodeId| {
-        let disk = cx.control.member(id).and_then(|member| member.disk_uuid);
-        let view = stale.views.iter().find(|view| view.node == id.0);
-        view.zip(disk).is_some_and(|(view, disk)| view.disk_uuid[..] == disk)
-    };
-    let takes_part = |id| peers::live_heartbeat(id, cx).is_some_and(|beat| beat.takes_part);
-    let leader = cx.control.raft_voters().into_iter().find(|id| is_known(*id) && takes_part(*id));
-    if let Some(leader) = leader
-        && cx.voter.stale_member_transfer_timer.take_if_due(LEADER_HANDOVER_AGAIN_MS, cx.now)
-    {
-        slog::info!(cx.log, "a member does not know this node's disk yet, so another node is asked to lead Raft";
-            "to" => cx.control.member_name(leader));
-        cx.raft.driver_mut().transfer_leader(leader);
     }
 }
 

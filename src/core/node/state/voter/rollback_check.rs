@@ -151,7 +151,6 @@ fn check_peer_view(from: NodeId, beat: &Beat, view: &PeerView, cx: &mut Context)
     let name = cx.control.member_name(from);
     if !view.disk_uuid.is_empty() && view.disk_uuid[..] != cx.setup.disk_uuid {
         if voter::is_about_former_disk(beat, view, cx) {
-            voter::transfer_lead_for_stale_member(beat, cx);
             return Verdict::Fine;
         }
         // Without a Raft log, this node cannot recognize an outdated view. The leader either sends the log or makes the

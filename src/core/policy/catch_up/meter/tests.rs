@@ -228,6 +228,5 @@ fn an_election_need_not_wait_for_the_commits_on_their_way_to_a_slave_that_keeps_
         let last = slave.run(4000, 50 * MIB, 50 * MIB).pop().unwrap();
         assert!(last.is_current());
         assert_eq!(last.is_ready_for_election(), is_ready);
-        assert_eq!(slave.meter.pace_bytes() > 0, is_ready);
     }
 }

@@ -68,7 +68,7 @@ fn request_admission_once(home: &EnrolmentDirectory, peer: &str) -> Result<()> {
     let mut failure = None;
     for address in note.nodes.iter().filter(|address| note.is_joining && *address != peer) {
         let call_back = CallBack { peer: peer.to_owned(), is_joining: true };
-        // A member that runs 0.3.0 refuses the call-back request. It is still asked for admission.
+        // After a final refusal, the request for admission gets the member's reason.
         let reply = send_node_request(address, &tls, None, node_request::Kind::CallBack(call_back));
         if let Err(error @ EnrolmentError::NotNow(_)) = reply.map_err(EnrolmentError::from) {
             failure.get_or_insert(error);

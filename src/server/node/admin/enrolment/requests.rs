@@ -8,9 +8,7 @@ use std::time::Duration;
 
 use packmaster_core::admin::model::{NodeStatus, Status};
 use packmaster_core::admin::render::shell::printable;
-use packmaster_core::admin::status::authority::{
-    ca_key_loss_commands, predates_ca_key_sharing, running_holders,
-};
+use packmaster_core::admin::status::authority::{ca_key_loss_commands, running_holders};
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminReply, AdminRequest, Outcome, SetMember};
 use packmaster_proto::control::MemberChange;
@@ -98,11 +96,7 @@ fn execute_or_forward_order(
             (answer, _) => Ok(answer),
         };
     }
-    // A member of 0.3.0 knows fewer orders, and does not share its invitations.
-    match other_ca_key_holders(status).min_by_key(|node| predates_ca_key_sharing(node)) {
-        Some(holder) if predates_ca_key_sharing(holder) && order.kind.is_none() => refuse_order(
-            format!("{} has the CA key, and runs an older release: upgrade it first", holder.name),
-        ),
+    match other_ca_key_holders(status).next() {
         Some(holder) => forward_order_to_member(this, order, holder),
         None => {
             check_ca_key_permissions(this, status)?;
@@ -141,7 +135,6 @@ pub(super) fn execute_order_here(
 ) -> CallResult<Value> {
     let log = &this.log;
     let asked_by = &order.asked_by;
-    let old_holders = || other_ca_key_holders(status).filter(|node| predates_ca_key_sharing(node));
     let json = match &order.kind {
         Some(Kind::Invite(invite)) => {
             let invited = sharing::invite_with_unique_name(this, invite, asked_by, status)?;
@@ -150,23 +143,12 @@ pub(super) fn execute_order_here(
         }
         Some(Kind::List(_)) => {
             sharing::exchange_ledgers(this, status, true)?;
-            let mut rows = lock(&this.issuer).list()?;
-            let old_lists =
-                old_holders().flat_map(|node| sharing::fetch_invitations_from(this, node));
-            for row in old_lists.flatten() {
-                if !rows.iter().any(|own| own.name == row.name && own.expires == row.expires) {
-                    rows.push(row);
-                }
-            }
-            serde_json::to_value(rows)
+            serde_json::to_value(lock(&this.issuer).list()?)
         }
         Some(Kind::Withdraw(name)) => {
             sharing::exchange_ledgers(this, status, true)?;
-            let mut is_known = lock(&this.issuer).withdraw(name)?;
+            let is_known = lock(&this.issuer).withdraw(name)?;
             sharing::exchange_ledgers(this, status, false)?;
-            for node in old_holders() {
-                is_known |= forward_order_to_member(this, order, node)? == true;
-            }
             Ok(is_known.into())
         }
         Some(Kind::Replace(_)) => {
@@ -213,9 +195,6 @@ fn send_ca_key_to_member(this: &EnrolmentService, name: &str, status: &Status) -
     }
     if !node.raft_voter {
         return refuse_order(format!("{name} is not a voter, and only voters get the CA key"));
-    }
-    if predates_ca_key_sharing(node) {
-        return refuse_order(format!("{name} runs an older release: upgrade it first"));
     }
     let request = node_request::Kind::StoreCaKey(CaKey { key: lock(&this.issuer).ca_key_pem()? });
     let tls = this.client_tls();

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use anyhow::{Context, Result, bail, ensure};
 use packmaster_core::admin::listings::top::class_of;
-use packmaster_core::admin::model::sentences::STATE_TOO_OLD_PREFIX;
 use packmaster_core::pack::layout::ObjectLocations;
 use packmaster_core::replica::seal_of;
 use packmaster_core::shelf::{Moment, Scan, ScanItem};
@@ -25,7 +24,7 @@ const CLASSES_PER_COMMIT_MAX: usize = 4;
 
 /// The requested state is older than the files. An archive or a backup may still have it.
 #[derive(Debug, thiserror::Error)]
-#[error("{STATE_TOO_OLD_PREFIX} {}{}", words::point(*.oldest_available_tx),
+#[error("the files go back only to {}{}", words::point(*.oldest_available_tx),
     if *.has_gap { " without a gap" } else { "" })]
 pub(super) struct StateTooOld {
     oldest_available_tx: TransactionRef,
@@ -45,7 +44,7 @@ pub struct RestorePreview {
     pub discarded_commits: Option<CommitRangeSummary>,
     /// The newest transaction when the plan was computed.
     pub present_seq: u64,
-    /// Every object reachable in that state is unchanged today. 0.3.0 does not send this and the following fields.
+    /// Every object reachable in that state is unchanged today.
     #[serde(default)]
     pub is_present_state: bool,
     /// Why the present state cannot be read, so that nothing was compared.
@@ -87,10 +86,10 @@ pub struct CommitRangeSummary {
     pub last: Option<TransactionRef>,
     /// The newest commits, if a list was requested.
     pub listed: VecDeque<ListedCommit>,
-    /// The node's files do not cover the whole range, so there may be more commits. 0.7.0 does not send this.
+    /// The node's files do not cover the whole range, so there may be more commits.
     #[serde(default)]
     pub is_incomplete: bool,
-    /// How many of the commits the present state is known to descend from. 0.7.0 does not send this.
+    /// How many of the commits the present state is known to descend from.
     #[serde(default)]
     pub in_present_state: Option<u64>,
 }

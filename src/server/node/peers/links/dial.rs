@@ -265,7 +265,7 @@ impl OutboundLinkTask {
             let kind = OddityKind::Configuration;
             self.to_core.put(Input::PeerOdd { peer, kind, what });
         }
-        let sends_keepalives = self.lane == Lane::Bulk && hello.takes_pulses;
+        let sends_keepalives = self.lane == Lane::Bulk;
         self.shared_state.sends_keepalives.store(sends_keepalives, Ordering::Release);
         Ok(socket)
     }

@@ -277,7 +277,6 @@ fn a_large_commit_is_sent_again_only_if_its_last_copy_is_missing() {
     assert_eq!([1, 1, 0].map(|copy| sends(6, 6, Some(copy))), [true, false, false]);
     assert!(!sends(6, 1000, None), "this asks about the second copy");
     assert_eq!([1, 2, 2].map(|copy| sends(6, 1001, Some(copy))), [false, true, false]);
-    assert!(!sends(6, 2000, None) && sends(6, 2001, Some(0)), "a master of version 0.1.0");
 }
 
 /// A node whose client has sent all data of a commit, and the master of epoch 4.

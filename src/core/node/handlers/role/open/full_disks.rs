@@ -86,8 +86,6 @@ fn voter_after_commit(id: NodeId, bytes: u64, line: &Line, cx: &Context) -> Vote
     let capacity_bytes = if is_master {
         cx.file.capacity().map(|capacity| capacity.bytes)
     } else {
-        // A node of 0.5.0 does not say how much of its space the new file of a pack has taken.
-        let beat = beat.filter(|it| it.pack.is_none() || disk_space::reported_sizes(it).is_some());
         beat.map(disk_space::capacity_bytes)
     };
     Voter {
@@ -96,13 +94,6 @@ fn voter_after_commit(id: NodeId, bytes: u64, line: &Line, cx: &Context) -> Vote
         is_in_sync: is_master || peers::live_heartbeat(id, cx).is_some_and(|beat| beat.in_step),
         may_take_over: beat.is_none_or(|beat| pack_start::may_take_over(&cx.control, id, beat)),
     }
-}
-
-/// Whether a data node of 0.5.0 leads Raft.
-fn has_old_leader(cx: &Context) -> bool {
-    let leader = cx.raft.driver().leader().filter(|id| !cx.control.is_witness(*id));
-    let beat = leader.and_then(|id| cx.peers.health().heartbeat(id));
-    beat.is_some_and(|beat| disk_space::reported_sizes(beat).is_none())
 }
 
 fn fits_on_own_disk(bytes: u64, cx: &Context) -> bool {
@@ -174,7 +165,7 @@ impl CommitSpace {
         line.is_some_and(|line| {
             let voters =
                 self.data_voters.iter().map(|id| voter_after_commit(*id, bytes, &line, cx));
-            line.holds_back(&Vec::from_iter(voters), has_old_leader(cx), &cx.control)
+            line.holds_back(&Vec::from_iter(voters), &cx.control)
         })
     }
 

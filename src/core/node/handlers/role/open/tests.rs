@@ -12,6 +12,7 @@ use roaring::RoaringTreemap;
 use super::commits::verify_uncommitted_position;
 use crate::delays::RetryTimer;
 use crate::durus::SessionHost;
+use crate::node::ExitCause;
 use crate::node::state::{DiskTaskPurpose, consensus};
 use crate::node::testing::{asked_for, carry_out, first_of, open_master, says};
 use crate::node::{Action, Core, Input};
@@ -73,10 +74,13 @@ fn a_node_that_stops_for_lack_of_disk_space_tells_the_others_first() {
         assert!(stopped.contains("it stopped at "), "{stopped}");
         assert_eq!(failing, stopped);
     }
-    assert!(matches!(out.last(), Some(Action::Exit { failed: true, .. })), "and then it ends");
+    assert!(
+        matches!(out.last(), Some(Action::Exit { cause: ExitCause::Failed, .. })),
+        "and then it ends"
+    );
     let source = std::io::Error::other("broken");
     let other = DiskError::Io { verb: "write", name: "g".into(), source };
-    assert!(matches!(stops(other)[..], [Action::Exit { failed: true, .. }]));
+    assert!(matches!(stops(other)[..], [Action::Exit { cause: ExitCause::Failed, .. }]));
 }
 
 fn at(ms: u64) -> Now {

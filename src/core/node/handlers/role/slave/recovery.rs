@@ -31,7 +31,7 @@ impl Slave {
             // the committed part, too, and fetch it again.
             let why = "the end of the file is damaged and differs from the master's: the next start repairs it from \
                 the other nodes";
-            return cx.exit(why, true);
+            return cx.fail(why);
         };
         let tip = cx.file.tip();
         // A node that is already recovering has acknowledged nothing since the first loss.

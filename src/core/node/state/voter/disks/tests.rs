@@ -47,7 +47,7 @@ fn replaced() -> Core {
     replaced_on(Arc::default())
 }
 
-/// A heartbeat as 0.2.0 sends it, whose sender knows this disk of node 1.
+/// A heartbeat whose sender knows this disk of node 1.
 fn knows(disk: u8, raft_applied: u64) -> Beat {
     let view = PeerView { node: 1, disk_uuid: vec![disk; 16].into(), ..PeerView::default() };
     Beat { views: vec![view], raft_applied, ..Beat::default() }
@@ -105,17 +105,11 @@ fn a_node_with_an_old_state_listens_to_a_disk_that_has_replaced_the_known_one() 
         let disks = vec![FormerDisk { node: 2, disk_uuid: vec![disk; 16].into(), index: 50 }];
         Some(Replacements { disks, complete_after: 0 })
     };
-    let cases = [
-        (told(9), false, true),
-        (told(8), false, false),
-        (Some(Replacements::default()), false, false),
-        (None, false, true),
-        (None, true, false),
-    ];
-    for (replacements, was_its_disk, listens) in cases {
+    let cases = [(told(9), true), (told(8), false), (Some(Replacements::default()), false)];
+    for (replacements, listens) in cases {
         let mut core = first_of_three(Arc::new(MemDisk::default()), at(0));
-        bind(&mut core, 2, if was_its_disk { 2 } else { 7 });
-        replace(&mut core, 2, if was_its_disk { 2 } else { 7 }, 9);
+        bind(&mut core, 2, 7);
+        replace(&mut core, 2, 7, 9);
         assert!(
             voter::views_of_peers(&core.cx)[0].disk_uuid.is_empty(),
             "no claim before it has heard the node"

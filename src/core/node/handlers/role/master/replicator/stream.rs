@@ -95,7 +95,7 @@ impl Replicator {
             Ok(read) => read,
             Err(error) if local_file::record_damage_from_error(&error, cx) => return 0,
             Err(error) => {
-                cx.exit(&format!("can't read transactions that the slaves lack: {error}"), true);
+                cx.fail(&format!("can't read transactions that the slaves lack: {error}"));
                 return 0;
             }
         };

@@ -9,6 +9,7 @@ use packmaster_proto::control::{
 use prost::Message;
 
 use crate::control::{ApplyOutcome, COMMAND_LEVEL};
+use crate::node::ExitCause;
 use crate::node::router::heartbeat::heartbeat_with_report;
 use crate::node::state::consensus;
 use crate::node::testing::{carry_out, first_of_three, says};
@@ -35,7 +36,7 @@ fn an_unknown_command_stops_the_node() {
         core.apply_command(applied + 1, &bytes);
         let out = [core.cx.take_exit_action().expect("it stops")];
         let exit = out.iter().find_map(|action| match action {
-            Action::Exit { reason, failed: true } => Some(reason),
+            Action::Exit { reason, cause: ExitCause::Failed } => Some(reason),
             _ => None,
         });
         assert!(exit.expect("it stops").contains("older than the cluster's"));
