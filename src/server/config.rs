@@ -8,7 +8,7 @@ mod address;
 mod cgroup;
 mod check;
 mod command;
-pub(crate) mod file;
+pub mod file;
 mod hooks;
 mod host;
 mod join;

@@ -26,6 +26,7 @@ pub mod sudo;
 pub mod system;
 pub mod telemetry;
 pub mod terminal;
+pub mod text;
 
 /// How long a unit test waits for something that must happen. Only a failing test waits that long.
 #[cfg(test)]

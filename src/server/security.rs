@@ -20,7 +20,7 @@ mod identity;
 mod in_use;
 pub(crate) mod issuing;
 mod lists;
-mod pem;
+pub(crate) mod pem;
 mod permissions;
 mod playground;
 mod port;

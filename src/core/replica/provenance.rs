@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use data_encoding::HEXLOWER_PERMISSIVE;
 use packmaster_proto::admin as pb;
 
 use crate::types::{Chain, Epoch, Generation, Seq};
@@ -14,15 +15,13 @@ pub struct Origin(pub [u8; 16]);
 impl Origin {
     /// The reverse of `Display`.
     pub fn from_hex(text: &str) -> Option<Origin> {
-        let is_hex = text.len() == 32 && text.bytes().all(|digit| digit.is_ascii_hexdigit());
-        let number = u128::from_str_radix(text, 16).ok()?;
-        is_hex.then_some(Origin(number.to_be_bytes()))
+        HEXLOWER_PERMISSIVE.decode(text.as_bytes()).ok()?.try_into().ok().map(Origin)
     }
 }
 
 impl fmt::Display for Origin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:032x}", u128::from_be_bytes(self.0))
+        HEXLOWER_PERMISSIVE.encode_write(&self.0, f)
     }
 }
 

@@ -9,7 +9,7 @@ const OPTIONAL_KEY: &str = "AWS_SESSION_TOKEN";
 pub fn parse_profile_keys(text: &str, profile: &str) -> Result<BTreeMap<String, String>, String> {
     let mut keys = BTreeMap::new();
     let mut section = "default";
-    for line in text.trim_start_matches('\u{feff}').lines().map(str::trim) {
+    for line in text.lines().map(str::trim) {
         if let Some((name, _)) = line.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
             section = name.trim();
         } else if section == profile
@@ -34,7 +34,7 @@ mod tests {
 
     #[test]
     fn the_keys_of_one_profile_are_read() {
-        let text = "\u{feff}[default]\r\n\
+        let text = "[default]\r\n\
                     # aws_access_key_id = old\r\n\
                     aws_access_key_id = a ; ours\r\n\
                     AWS_SECRET_ACCESS_KEY=\"b=/+\"\r\n\

@@ -93,9 +93,7 @@ impl SecretKeyFileArg {
 fn read_secret_keys(file: &Path) -> Result<Vec<Identity>> {
     let mut bytes = Vec::new();
     std::fs::File::open(file)?.take(IDENTITY_FILE_BYTES_MAX).read_to_end(&mut bytes)?;
-    // Dropping zero bytes lets the file be in UTF-16 as well.
-    bytes.retain(|byte| *byte != 0);
-    let text = String::from_utf8_lossy(&bytes);
+    let text = crate::text::decode(&bytes).text;
     let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '-');
     let keys = words.filter(|word| word.starts_with(SECRET_KEY_PREFIX)).map(parse_secret_key);
     let keys = keys.collect::<Result<Vec<_>>>()?;

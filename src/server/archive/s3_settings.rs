@@ -7,6 +7,8 @@ use object_store::{Certificate, ClientOptions};
 use reqwest::Url;
 
 use super::credentials;
+use crate::security::pem;
+use crate::text;
 
 pub const NO_KEYS_MESSAGE: &str = "no keys: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
 /// Pairs whose first variable is useless without the second: the library would silently use the machine's role.
@@ -43,8 +45,9 @@ impl AwsVariables {
     pub fn keys_in_file(&self) -> Result<BTreeMap<String, String>, String> {
         let Some(path) = self.credentials_file() else { return Ok(BTreeMap::new()) };
         let profile = self.get("AWS_PROFILE").unwrap_or("default");
-        let text = std::fs::read_to_string(path).map_err(|error| error.to_string());
-        text.and_then(|text| credentials::parse_profile_keys(&text, profile))
+        std::fs::read(path)
+            .map_err(|error| error.to_string())
+            .and_then(|bytes| credentials::parse_profile_keys(&text::decode(&bytes).text, profile))
             .map_err(|why| format!("AWS_SHARED_CREDENTIALS_FILE, {path}: {why}"))
     }
 
@@ -144,15 +147,12 @@ impl AwsVariables {
             let uses_tls = !is_plain || self.get("AWS_WEB_IDENTITY_TOKEN_FILE").is_some();
             return Ok(options.with_no_system_certificates(!uses_tls));
         };
-        let pem = std::fs::read(path);
-        let pem = pem.map_err(|error| format!("cannot read AWS_CA_BUNDLE, {path}: {error}"))?;
-        let pem = pem.trim_prefix(b"\xef\xbb\xbf");
-        let roots = Certificate::from_pem_bundle(pem).unwrap_or_default();
-        if roots.is_empty() {
-            return Err(format!("AWS_CA_BUNDLE, {path}, has no certificate in PEM format"));
-        }
-        for root in roots {
-            options = options.with_root_certificate(root);
+        let roots = pem::certificates(path.as_ref());
+        for root in roots.map_err(|why| format!("AWS_CA_BUNDLE: {why}"))? {
+            let root = Certificate::from_der(&root);
+            options = options.with_root_certificate(
+                root.map_err(|why| format!("AWS_CA_BUNDLE, {path}: {why}"))?,
+            );
         }
         Ok(options.with_no_system_certificates(true))
     }

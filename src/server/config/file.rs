@@ -6,12 +6,13 @@ use std::path::Path;
 use toml::{Table, Value};
 
 use super::{ConfigError, peer_addresses, raw};
+use crate::text::{self, Decoded};
 
 /// The size limit of a configuration file, far more than seven members need.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// Reads the text of a configuration file, without a byte order mark.
-pub(crate) fn read(path: &Path) -> Result<String, ConfigError> {
+/// Reads the text of a configuration file.
+pub fn read(path: &Path) -> Result<String, ConfigError> {
     let failed = |source| ConfigError::Read { path: path.to_owned(), source };
     let mut bytes = Vec::new();
     let file = std::fs::File::open(path).map_err(failed)?;
@@ -20,9 +21,11 @@ pub(crate) fn read(path: &Path) -> Result<String, ConfigError> {
         let why = "it is larger than 1 MiB, the limit for a configuration file";
         return Err(failed(io::Error::other(why)));
     }
-    let text = String::from_utf8(bytes)
-        .map_err(|_| failed(io::Error::other("it is not UTF-8 text: save it as UTF-8")))?;
-    Ok(text.trim_start_matches('\u{feff}').to_owned())
+    let Decoded { text, has_errors } = text::decode(&bytes);
+    if has_errors {
+        return Err(failed(io::Error::other("it is not UTF-8 text: save it as UTF-8")));
+    }
+    Ok(text)
 }
 
 /// The addresses at which `ctl` reaches this node's cluster: the node's socket if it exists, then the peer addresses,
@@ -64,9 +67,10 @@ mod tests {
 
     #[test]
     fn ctl_asks_the_node_of_the_file_first() {
-        let members = "\u{feff}node = 'b'\r\n[[member]]\r\nname = 'a'\r\npeer = 'a'\r\n[[member]]\r\nname = 'b'\r\n\
-            peer = 'b:1'\r\n";
-        assert_eq!(of(members.as_bytes()).unwrap(), ["b:1", "a:3972"]);
+        let members = "node = 'b'\n[[member]]\nname = 'a'\npeer = 'a'\n[[member]]\nname = 'b'\npeer = 'b:1'\n";
+        for saved in text::as_saved(members) {
+            assert_eq!(of(&saved).unwrap(), ["b:1", "a:3972"]);
+        }
         assert_eq!(
             of(b"join = 'a, b,'\nlisten.peer = '0.0.0.0:1'").unwrap(),
             ["127.0.0.1:1", "a:3972", "b:3972"]
@@ -79,7 +83,7 @@ mod tests {
         assert!(
             read(Path::new("/dev/zero")).unwrap_err().to_string().contains("larger than 1 MiB")
         );
-        assert!(of(b"\xff\xfea\0").unwrap_err().contains("UTF-8"));
+        assert!(of(b"cluster = 'caf\xe9'").unwrap_err().contains("UTF-8"));
         let said = of(format!("x = {}", "y".repeat(900_000)).as_bytes()).unwrap_err();
         assert!(said.contains("line 1") && said.len() < 4000, "{}", said.len());
     }

@@ -85,9 +85,7 @@ fn read_and_decode(source: impl Read, name: &Path) -> Result<Token> {
     let mut bytes = Vec::new();
     let read = source.take(TEXT_BYTES_MAX).read_to_end(&mut bytes);
     read.map_err(|source| EnrolmentError::File { path: name.to_owned(), source })?;
-    // Dropping zero bytes lets the text be in UTF-16 as well.
-    bytes.retain(|byte| *byte != 0);
-    decode(&String::from_utf8_lossy(&bytes))
+    decode(&crate::text::decode(&bytes).text)
 }
 
 /// The name of a role, as options and lists spell it.

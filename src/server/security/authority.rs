@@ -78,12 +78,14 @@ impl Authority {
         let cert = directory.join("ca.pem");
         let key = directory.join("ca.key");
         let read = |path: &Path| {
-            fs::read_to_string(path).map_err(|error| SecurityError::Read {
-                path: path.to_owned(),
-                why: match error.kind() {
-                    NotFound => format!("{error}. `packmaster cert init CLUSTER` creates a CA"),
-                    _ => error.to_string(),
-                },
+            fs::read(path).map(|bytes| crate::text::decode(&bytes).text).map_err(|error| {
+                SecurityError::Read {
+                    path: path.to_owned(),
+                    why: match error.kind() {
+                        NotFound => format!("{error}. `packmaster cert init CLUSTER` creates a CA"),
+                        _ => error.to_string(),
+                    },
+                }
             })
         };
         forbid_core_dumps();

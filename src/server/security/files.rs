@@ -267,6 +267,18 @@ mod tests {
     use crate::security::{Authority, DAY};
 
     #[test]
+    fn certificates_are_read_as_editors_save_them_and_as_cat_joins_them() {
+        let home = tempfile::tempdir().unwrap();
+        Authority::create(home.path(), "shop").unwrap();
+        let text = fs::read_to_string(home.path().join("ca.pem")).unwrap();
+        let file = home.path().join("joined.pem");
+        for saved in [text.as_str(), text.trim_end()].map(crate::text::as_saved).concat() {
+            fs::write(&file, saved.repeat(2)).unwrap();
+            assert_eq!(crate::security::pem::certificates(&file).unwrap().len(), 2);
+        }
+    }
+
+    #[test]
     fn keys_stay_out_of_errors_and_core_dumps() {
         let home = tempfile::tempdir().unwrap();
         Authority::create(home.path(), "shop").unwrap();

@@ -1,4 +1,4 @@
-//! Reads PEM files leniently: they may have a byte order mark, or blocks joined without a newline or in any order.
+//! Reads PEM files leniently: their blocks may be joined without a newline, and in any order.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -9,6 +9,7 @@ use rustls::pki_types::pem::PemObject;
 
 use super::identity::parse;
 use super::{Result, SecurityError};
+use crate::text;
 
 /// Enough for long revocation lists.
 const FILE_BYTES_MAX: u64 = 64 << 20;
@@ -18,14 +19,11 @@ pub fn read_pem_blocks<T: PemObject>(path: &Path) -> Result<Vec<T>> {
     let bytes = read_limited(path).map_err(|error| unread(error.to_string()))?;
     let why = match bytes[..] {
         _ if bytes.len() as u64 > FILE_BYTES_MAX => "it is larger than 64 MiB",
-        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => "it is in UTF-16: save it as UTF-8",
         [0x30, 0x81..=0x84, ..] => {
             "it is in a binary format (DER or PKCS #12): convert it to PEM with openssl"
         }
         _ => {
-            let text = String::from_utf8_lossy(&bytes)
-                .replace('\u{feff}', "")
-                .replace("-----BEGIN ", "\n-----BEGIN ");
+            let text = text::decode(&bytes).text.replace("-----BEGIN ", "\n-----BEGIN ");
             let blocks = T::pem_slice_iter(text.as_bytes()).collect::<Result<_, _>>();
             // The parser's text may quote the file, which may contain a key.
             return blocks.map_err(|_| SecurityError::invalid(path, "it is not in PEM format"));

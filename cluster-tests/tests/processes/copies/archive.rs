@@ -99,7 +99,7 @@ fn long_run_s3_errors_name_their_cause() {
     run(&format!("{https} SSL_CERT_FILE=/dev/null SSL_CERT_DIR=/none"), BUCKET)
         .refused("no root certificates");
     run(&format!("{https} AWS_CA_BUNDLE=site.durus"), BUCKET)
-        .refused("no certificate in PEM format");
+        .refused("there is no certificate in it");
     standby.put("site.durus", 2);
     run(&format!("{https} AWS_CA_BUNDLE=ca.pem"), BUCKET).done();
     assert_eq!(standby.restored(BUCKET, ""), 2);

@@ -147,7 +147,7 @@ pub(super) fn existing_or_new_unit(home: &EnrolmentDirectory) -> Result<SystemdU
     // Two clusters may have the same name.
     if directory.join(&name).symlink_metadata().is_ok() {
         let hash = Sha1::digest(home.path().as_os_str().as_bytes());
-        name = format!("{usual}-{:02x}{:02x}{:02x}.service", hash[0], hash[1], hash[2]);
+        name = format!("{usual}-{}.service", data_encoding::HEXLOWER.encode(&hash[..3]));
     }
     Ok(SystemdUnit { file: directory.join(&name), name, user, node_dir: home.clone() })
 }

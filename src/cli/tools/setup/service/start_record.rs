@@ -1,13 +1,14 @@
 //! Tells whether the process of a service runs with the present program, unit and configuration.
 //!
 //! Anybody may restart a service, so the process itself records what it has started with. The first line of the record
-//! is about what systemd has read, and the second about what the process has read. 0.5.0 keeps a hash in the same
-//! file, and so restarts a service that has written this record.
+//! is about what systemd has read, and the second about what the process has read.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use anyhow::{Context, Result};
+use data_encoding::HEXLOWER;
+use packmaster_server::config::file;
 use packmaster_server::enrolment::ENVIRONMENT_FILE;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::procfs;
@@ -51,7 +52,7 @@ fn describe_unit(unit: &SystemdUnit, invocation: &str) -> Result<String> {
     // The service's user may not read the variables.
     let variables_changed = environment_file_path(unit).metadata()?.modified()?;
     let text = std::fs::read_to_string(&unit.file)?;
-    Ok(format!("{invocation} {}", hash(&format!("{text} {variables_changed:?}"))))
+    Ok(format!("{invocation} {}", hash(format!("{text} {variables_changed:?}").as_bytes())))
 }
 
 /// Identifies the program too, since only root can read `/proc/PID/exe` of a process that holds a key.
@@ -68,12 +69,12 @@ fn hash_configuration(home: &EnrolmentDirectory) -> Result<String> {
         (config.members, config.join, config.import) = (Vec::new(), None, None);
         format!("{config:?} {peer} {:?}", home.metadata()?.pack_bytes)
     } else {
-        let text = std::fs::read_to_string(home.configuration())?;
+        let text = file::read(&home.configuration())?;
         text.lines().filter(|line| !line.starts_with("nodes = ")).collect()
     };
-    Ok(hash(&(text + &std::fs::read_to_string(home.files().key)?)))
+    Ok(hash(&[text.into_bytes(), std::fs::read(home.files().key)?].concat()))
 }
 
-fn hash(text: &str) -> String {
-    Sha1::digest(text).iter().map(|byte| format!("{byte:02x}")).collect()
+fn hash(bytes: &[u8]) -> String {
+    HEXLOWER.encode(&Sha1::digest(bytes))
 }

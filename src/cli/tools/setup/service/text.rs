@@ -11,7 +11,7 @@ use packmaster_core::datadir::rescue::known_state;
 use packmaster_proto::admin::ConfigShow;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_server::config::{
-    DurusAddress, Listener, RawProxy, UnixSocketPermissions, host_and_port,
+    DurusAddress, Listener, RawProxy, UnixSocketPermissions, file, host_and_port,
 };
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
@@ -98,7 +98,7 @@ impl SystemdUnitSpec {
             binary_path,
         };
         plan.readable_paths.insert(plan.binary_path.clone());
-        let configuration = std::fs::read_to_string(home.configuration())?;
+        let configuration = file::read(&home.configuration())?;
         let configuration = toml::Value::Table(configuration.parse().unwrap_or_default());
         collect_config_paths(&configuration, home.path(), &mut plan.readable_paths);
         match plan.role {
