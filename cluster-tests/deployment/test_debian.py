@@ -334,7 +334,7 @@ def with_tokens(site):
     assert show(db2, 'NRestarts') == '0'
     for host in db2, db3:
         sh(host, 'packmaster service --remove')
-        assert fails(host, 'pgrep packmaster') and sh(host, "find /etc -name '10-packmaster.conf' -o -name 'packmaster*.env'") == ''
+        assert fails(host, 'pgrep packmaster') and sh(host, "find /etc -name '10-packmaster.conf'") == ''
 
 
 def main():

@@ -7,7 +7,6 @@ import glob
 import json
 import os
 import re
-import shlex
 import sys
 import textwrap
 
@@ -140,10 +139,12 @@ def install(life):
 def sandbox(life):
     db2, unit = life.db2, life.unit(life.db2)
     file = f'/etc/packmaster/{unit[:-8]}.env' if life.is_system else f'/home/ann/.config/packmaster/{unit[:-8]}.env'
-    secret = 'a "b" $c \\d'
-    life.sh(db2, f'export AWS_SECRET_ACCESS_KEY={shlex.quote(secret)}; ' + (SUDO.replace('sudo', 'sudo -E') if life.is_system else SUDO) + ' service')
     assert root(db2, f'stat -c %a {file}') == '600\n'
-    assert f'AWS_SECRET_ACCESS_KEY={secret}' in root(db2, f'cat /proc/{life.pid(db2).strip()}/environ').split('\0')
+    root(db2, f"printf '# caf\\351\\nAWS_SECRET_ACCESS_KEY=mine\\n' >>{file}")
+    written = root(db2, f'sha1sum {file}')
+    life.sh(db2, 'export AWS_SECRET_ACCESS_KEY=shell; ' + (SUDO.replace('sudo', 'sudo -E') if life.is_system else SUDO) + ' service')
+    assert root(db2, f'sha1sum {file}') == written
+    assert 'AWS_SECRET_ACCESS_KEY=mine' in root(db2, f'cat /proc/{life.pid(db2).strip()}/environ').split('\0')
     if not life.is_system:
         return
     assert root(db2, f'systemd-analyze verify --man=no {unit} 2>&1') == ''
@@ -242,7 +243,8 @@ def leave(life, writers):
             life.as_installer(places.pop('proxy1' if place == 'other' else place), command)
     assert not places, said
     for host in life.hosts:
-        assert root(host, "! pgrep packmaster && find /etc /home -name 'packmaster-*.service' -o -name 'packmaster-*.env'") == ''
+        assert root(host, "! pgrep packmaster && find /etc /home -name 'packmaster-*.service'") == ''
+    assert '=mine' in root(life.db2, "find /etc /home -name 'packmaster-*.env' -exec grep -a AWS_SECRET {} +")
 
 
 def mistakes(life):

@@ -58,5 +58,6 @@ pub use place::{FormerRetention, WriterPlace};
 pub use proof::ArchiveProof;
 pub use prune::prune;
 pub use reader::{Reader, RestoreError, RestorePoint, restore};
+pub use s3_settings::AwsVariables;
 pub use store::{Store, local_path, open};
 pub use writer::{ArchiveUpdateRequest, UpToDateAt, WriteError, WriteOutcome, Writer};

@@ -144,9 +144,7 @@ impl SystemdUnit {
 
     pub fn removal_command(&self) -> String {
         let directory = quoted(&self.node_dir.path().to_string_lossy());
-        self.service_command_line(&format!(
-            "--remove {directory}  # also deletes its environment file"
-        ))
+        self.service_command_line(&format!("--remove {directory}"))
     }
 
     /// The command line of `packmaster service` with these arguments, as the user would have to run it.

@@ -23,6 +23,14 @@ const DEPENDENT_VARIABLES: [(&str, &str); 5] = [
 /// The variables `AWS_*` that have a value.
 pub struct AwsVariables(BTreeMap<String, String>);
 
+impl FromIterator<(String, String)> for AwsVariables {
+    fn from_iter<T: IntoIterator<Item = (String, String)>>(variables: T) -> AwsVariables {
+        let counts =
+            |(name, value): &(String, String)| name.starts_with("AWS_") && !value.is_empty();
+        AwsVariables(variables.into_iter().filter(counts).collect())
+    }
+}
+
 impl AwsVariables {
     pub fn from_environment() -> Result<AwsVariables, String> {
         let mut settings = BTreeMap::new();
@@ -34,11 +42,9 @@ impl AwsVariables {
             if value.contains(char::is_control) && name != "AWS_PROXY_CA_CERTIFICATE" {
                 return Err(format!("{name} contains a control character"));
             }
-            if !value.is_empty() {
-                settings.insert(name.to_owned(), value.to_owned());
-            }
+            settings.insert(name.to_owned(), value.to_owned());
         }
-        Ok(AwsVariables(settings))
+        Ok(AwsVariables::from_iter(settings))
     }
 
     /// Reads the keys in the credentials file, by the names of their variables. Empty if no such file is in use.
@@ -115,6 +121,11 @@ impl AwsVariables {
             ));
         }
         Ok(Some(url))
+    }
+
+    /// Whether the variables have keys, or name a source of them.
+    pub fn has_keys(&self) -> bool {
+        self.uses_instance_role(false) == Ok(false)
     }
 
     /// Whether the keys are to come from this machine's IAM role, whose credentials only Amazon's own service accepts.

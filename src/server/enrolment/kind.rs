@@ -113,7 +113,7 @@ impl End {
             End::Removed => format!(
                 "the node in {directory} was removed from its cluster, so it does not start. Its data is out of date. \
                  To use this host again, move that directory away, and join with a new invitation. If the node runs as \
-                 a service, delete its unit and its environment file: packmaster service --remove {directory}"
+                 a service, delete its unit: packmaster service --remove {directory}"
             ),
             End::Replaced(Replacement { copy, is_mounted_on_path: false }) => format!(
                 "{directory} was replaced by its copy, so it does not start. Its data is out of date. The database is \

@@ -166,7 +166,7 @@ fn print_cleanup_commands(home: &EnrolmentDirectory, leftovers: Leftovers) {
     }
     if !leftovers.is_empty() {
         outln!(
-            "\nData directories stay until you delete them. To delete the services and their environment files:\n  {}",
+            "\nData directories stay until you delete them. To delete the services:\n  {}",
             leftovers.join("\n  ")
         );
     }

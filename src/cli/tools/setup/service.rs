@@ -1,10 +1,11 @@
 //! `packmaster service`, and `--service` of `serve` and `join`: installs, starts and removes a systemd unit.
 //!
-//! `host` checks systemd, `place` chooses the unit and `user` its user, `text` writes it, `environment` keeps its
-//! variables, `start_record` says whether it needs a restart, and `wait` follows its start. `moving` lets a unit follow
-//! its directory.
+//! `host` checks systemd, `place` chooses the unit and `user` its user, `text` composes it, `files` writes it,
+//! `environment` knows its variables, `start_record` says whether it needs a restart, and `wait` follows its start.
+//! `moving` lets a unit follow its directory.
 
 mod environment;
+mod files;
 mod host;
 mod moving;
 mod place;
@@ -52,7 +53,7 @@ pub struct Args {
     /// Print the unit, and change nothing
     #[arg(long)]
     print: bool,
-    /// Stop the service, and delete its unit and its environment file. The directory stays, and a node stays a member
+    /// Stop the service, and delete its unit. The directory and the environment file stay, and a node stays a member
     #[arg(long, conflicts_with = "print")]
     remove: bool,
     /// Run the node as the user packmaster, whose id is the same on all hosts, so that the nodes can share the
@@ -125,6 +126,7 @@ fn install_service(args: &Args) -> Result<()> {
         outln!("{title} runs as a service, and nothing has changed.");
     }
     outln!("  {}", unit.systemctl_command_line("status"));
+    environment::ask_for_missing_keys(unit);
     Ok(())
 }
 
@@ -136,10 +138,11 @@ fn check_common_user_allowed(home: &EnrolmentDirectory) -> Result<()> {
     {
         bail!(
             "{} is a service in the systemd instance of {user}, which cannot change to another user. Run this as \
-             {user}. It deletes the environment file, so save the variables in that first:\n\
+             {user}, and then copy the variables of {variables} into the new service's environment file:\n\
              \x20 {} service --remove {directory} && sudo {1} service --common-user {directory}",
             home.title(),
             sudo::program_path_for_sudo(),
+            variables = environment::environment_file_path(&unit).display(),
             directory = quoted_path(home.path())
         );
     }
@@ -224,6 +227,7 @@ pub(super) fn install_start_and_wait(home: &EnrolmentDirectory) -> Result<()> {
     let user = user_name(plan.user.uid);
     let status = unit.systemctl_command_line("status");
     outln!("Ready: {} runs as a service of the user {user}.\n  {status}", home.title());
+    environment::ask_for_missing_keys(unit);
     Ok(())
 }
 
@@ -286,7 +290,7 @@ fn write_and_enable_unit(home: &EnrolmentDirectory, chooses_user: bool) -> Resul
     let unit = place::existing_or_new_unit(home)?;
     check_user_may_change_unit(&unit)?;
     moving::warn_if_original_has_unit(home);
-    environment::save_aws_variables(&environment::environment_file_path(&unit))?;
+    environment::create_if_missing(&environment::environment_file_path(&unit))?;
     // A copy that root has made must not turn a service that moves into one of root.
     install_unit(unit, chooses_user || SystemdUnit::left_by(home).is_some())
 }
@@ -301,7 +305,7 @@ pub(crate) fn rewrite_unit(unit: SystemdUnit) -> Result<()> {
 fn write_unit_files(plan: &SystemdUnitSpec) -> Result<()> {
     let own = (plan.unit.file.clone(), plan.render_unit_file()?);
     for (file, text) in [own].into_iter().chain(plan.render_socket_drop_in()?) {
-        environment::write_file_atomically(&file, &text, 0o644)?;
+        files::replace(&file, &text, 0o644)?;
     }
     plan.unit.run_systemctl(&["daemon-reload"]).map(drop)
 }
@@ -389,7 +393,7 @@ fn uninstall_service(given: Option<&Path>) -> Result<()> {
     }
     let variables = environment::environment_file_path(&unit);
     outln!(
-        "{} is stopped and removed. So is its environment file, {}.",
+        "{} is stopped and removed. Its environment file stays, and may have keys: {}",
         unit.name,
         variables.display()
     );
@@ -413,12 +417,7 @@ fn remove_unit(unit: &SystemdUnit) -> Result<()> {
         unit.run_systemctl(&["disable", "--quiet", &enabled])?;
     }
     let _ = std::fs::remove_file(unit.node_dir.service_record());
-    let files = [
-        Some(environment::environment_file_path(unit)),
-        text::socket_drop_in_path(unit),
-        Some(unit.file.clone()),
-    ];
-    for file in files.into_iter().flatten() {
+    for file in text::socket_drop_in_path(unit).into_iter().chain([unit.file.clone()]) {
         match std::fs::remove_file(&file) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 return Err(error).with_context(|| format!("cannot delete {}", file.display()));

@@ -1,17 +1,19 @@
-//! The environment file of a service, which has the keys for an archive in S3.
+//! The environment file of a service, which has the keys for an archive in S3. It is the user's: packmaster creates it
+//! if it is missing, and never changes or deletes it.
 
-use std::io::Write;
-use std::os::unix::fs::PermissionsExt;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
+use anyhow::Result;
+use packmaster_server::archive::AwsVariables;
+use packmaster_server::{errln, text};
 
+use super::files;
 use crate::client::units::SystemdUnit;
+use crate::tools::setup::quoted_path;
 
-const FILE_HEADER_COMMENT: &str = "# Variables for the service, such as AWS_ACCESS_KEY_ID=... for an archive in S3.\n\
+const NEW_FILE: &str = "# Variables for the service, such as AWS_ACCESS_KEY_ID=... for an archive in S3.\n\
                     # After a change, run `packmaster service`.\n";
-
-const SESSION_TOKEN_VARIABLES: [&str; 2] = ["AWS_SESSION_TOKEN", "AWS_TOKEN"];
 
 /// The file's path: outside the data directory, so that a system service's user cannot make systemd read other files.
 pub(super) fn environment_file_path(unit: &SystemdUnit) -> PathBuf {
@@ -21,116 +23,74 @@ pub(super) fn environment_file_path(unit: &SystemdUnit) -> PathBuf {
     directory.join(Path::new(&unit.name).with_extension("env"))
 }
 
-/// Adds the variables `AWS_*` of this command, and keeps all others, except for the session token of a replaced key.
-pub(super) fn save_aws_variables(file: &Path) -> Result<()> {
-    let variables = std::env::vars_os()
-        .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
-    let present = std::fs::read_to_string(file).unwrap_or_else(|_| FILE_HEADER_COMMENT.to_owned());
-    write_file_atomically(file, &merge_aws_variables(&present, variables), 0o600)
+pub(super) fn create_if_missing(file: &Path) -> Result<()> {
+    files::create_if_missing(file, NEW_FILE, 0o600)
 }
 
-/// Adds the variables of the file `from` that the file `to` does not set.
-pub(super) fn add_missing_variables(from: &Path, to: &Path) -> Result<()> {
-    let read = |file: &Path| match std::fs::read_to_string(file) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(String::new()),
-        text => text.with_context(|| format!("cannot read {}", file.display())),
-    };
-    // systemd.exec(5): of two assignments, the later one counts.
-    let text =
-        format!("{}\n{}", read(from)?.trim_end(), read(to)?.replace(FILE_HEADER_COMMENT, ""));
-    write_file_atomically(to, &text, 0o600)
-}
-
-fn merge_aws_variables(present: &str, variables: impl Iterator<Item = (String, String)>) -> String {
-    let mut lines = Vec::from_iter(present.lines().map(str::to_owned));
-    let variables = Vec::from_iter(
-        variables.filter(|(name, value)| name.starts_with("AWS_") && !value.contains('\n')),
-    );
-    // A session token is valid only with its own key. If the new key has one, it is added below.
-    if variables.iter().any(|(name, _)| name == "AWS_ACCESS_KEY_ID") {
-        lines.retain(|line| {
-            !SESSION_TOKEN_VARIABLES.iter().any(|name| is_assignment_to(line, name))
-        });
-    }
-    for (name, value) in variables {
-        // systemd.exec(5): in double quotes, a backslash protects these characters.
-        let escape = |c: char| "\"\\`$".contains(c).then_some('\\').into_iter().chain([c]);
-        let line = format!("{name}=\"{}\"", String::from_iter(value.chars().flat_map(escape)));
-        match lines.iter_mut().rfind(|old| is_assignment_to(old, &name)) {
-            Some(old) => *old = line,
-            None => lines.push(line),
-        }
-    }
-    lines.join("\n") + "\n"
-}
-
-fn is_assignment_to(line: &str, name: &str) -> bool {
-    line.split_once('=').is_some_and(|(left, _)| left.trim() == name)
+/// The variables that the file sets. Empty if this user may not read it.
+fn variables_in(file: &Path) -> BTreeMap<String, String> {
+    let text = text::decode(&std::fs::read(file).unwrap_or_default()).text;
+    let lines = text.lines().map(str::trim).filter(|line| !line.starts_with(['#', ';']));
+    let unquoted = |value: &str| value.trim().trim_matches(['"', '\'']).to_owned();
+    let assignments = lines.filter_map(|line| line.split_once('='));
+    assignments.map(|(name, value)| (name.trim().to_owned(), unquoted(value))).collect()
 }
 
 /// The files that variables name, such as `AWS_CA_BUNDLE`.
 pub(super) fn paths_named_by_variables(file: &Path) -> Vec<PathBuf> {
-    let text = std::fs::read_to_string(file).unwrap_or_default();
-    let values = text.lines().filter_map(|line| Some(line.split_once('=')?.1));
-    let paths = values.map(|value| PathBuf::from(value.trim().trim_matches(['"', '\''])));
+    let paths = variables_in(file).into_values().map(PathBuf::from);
     paths.filter(|path| path.is_absolute() && path.exists()).collect()
 }
 
-/// Replaces the file atomically, so that a power cut leaves no partial unit. A file that would not change is left
-/// alone, since the disk may be full.
-pub(super) fn write_file_atomically(file: &Path, text: &str, mode: u32) -> Result<()> {
-    let is_alike =
-        |meta: std::fs::Metadata| meta.is_file() && meta.permissions().mode() & 0o7777 == mode;
-    if file.symlink_metadata().is_ok_and(is_alike)
-        && std::fs::read(file).is_ok_and(|present| present == text.as_bytes())
-    {
-        return Ok(());
+/// Says where the keys go, if the node's archive is in S3 and the file has none. Otherwise a slave would show that only
+/// when it becomes the archiver.
+pub(super) fn ask_for_missing_keys(unit: &SystemdUnit) {
+    let file = environment_file_path(unit);
+    let url = super::text::archive_url(&unit.node_dir);
+    if url.is_some_and(|url| url.starts_with("s3://")) && !has_keys(&file) {
+        errln!(
+            "warning: the archive is in S3, and {} has no keys. Unless this host has a role at Amazon, put \
+             AWS_ACCESS_KEY_ID=... and AWS_SECRET_ACCESS_KEY=... into that file, and run: {}",
+            file.display(),
+            unit.service_command_line(&quoted_path(unit.node_dir.path()))
+        );
     }
-    let write = || {
-        let directory = file.parent().unwrap_or(Path::new("/"));
-        if !directory.exists() {
-            std::fs::create_dir_all(directory)?;
-            // Whatever the umask, the service's user must be able to find the unit.
-            std::fs::set_permissions(directory, PermissionsExt::from_mode(0o755))?;
-        }
-        let mut new = tempfile::NamedTempFile::new_in(directory)?;
-        new.as_file().set_permissions(PermissionsExt::from_mode(mode))?;
-        new.write_all(text.as_bytes())?;
-        new.as_file().sync_all()?;
-        new.persist(file)?;
-        packmaster_server::disk::private::sync_dir(directory)
-    };
-    write().with_context(|| format!("cannot write {}", file.display()))
+}
+
+fn has_keys(file: &Path) -> bool {
+    AwsVariables::from_iter(variables_in(file)).has_keys()
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+    use std::os::unix::fs::{MetadataExt, symlink};
+
     use super::*;
 
     #[test]
-    fn a_session_token_goes_with_its_key() {
-        let present = "AWS_ACCESS_KEY_ID=\"old\"\nAWS_SESSION_TOKEN=\"old\"\n";
-        let with = |names: &[&str]| {
-            merge_aws_variables(
-                present,
-                names.iter().map(|name| ((*name).to_owned(), "new".to_owned())),
-            )
-        };
-        assert_eq!(with(&[]), present);
-        assert_eq!(with(&["AWS_ACCESS_KEY_ID"]), "AWS_ACCESS_KEY_ID=\"new\"\n");
-        assert_eq!(
-            with(&["AWS_ACCESS_KEY_ID", "AWS_SESSION_TOKEN"]),
-            present.replace("old", "new")
-        );
+    fn only_a_missing_file_is_written() {
+        let top = tempfile::tempdir().unwrap();
+        let [file, link] = ["etc/n1.env", "etc/n2.env"].map(|name| top.path().join(name));
+        create_if_missing(&file).unwrap();
+        assert_eq!(file.metadata().unwrap().mode() & 0o777, 0o600);
+
+        fs::write(&file, b"# caf\xe9\nA=b").unwrap();
+        symlink("unmounted/keys", &link).unwrap();
+        create_if_missing(&file).and(create_if_missing(&link)).unwrap();
+        assert_eq!(fs::read(&file).unwrap(), b"# caf\xe9\nA=b");
+        assert!(link.is_symlink());
     }
 
     #[test]
-    fn new_variables_are_quoted_and_replace_only_their_own_lines() {
-        let given = [("AWS_SECRET_ACCESS_KEY", "a\"$b\\"), ("AWS_REGION", "eu"), ("HOME", "/root")];
-        let given = given.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned()));
-        assert_eq!(
-            merge_aws_variables("# mine\r\nAWS_REGION = us\nHTTPS_PROXY=p", given),
-            "# mine\nAWS_REGION=\"eu\"\nHTTPS_PROXY=p\nAWS_SECRET_ACCESS_KEY=\"a\\\"\\$b\\\\\"\n"
-        );
+    fn variables_count_beside_a_comment_in_latin_1() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let others = b"# caf\xe9\r\n#A=/usr\r\nAWS_CA_BUNDLE = \"/etc\"\r\nAWS_ACCESS_KEY_ID=a\r\n";
+        for (secret, is_complete) in [("", false), ("b", true)] {
+            let line = format!("AWS_SECRET_ACCESS_KEY={secret}");
+            fs::write(&file, [others, line.as_bytes()].concat()).unwrap();
+            assert_eq!(has_keys(file.path()), is_complete);
+            assert_eq!(paths_named_by_variables(file.path()), [Path::new("/etc")]);
+        }
     }
 }

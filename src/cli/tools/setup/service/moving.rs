@@ -44,11 +44,12 @@ pub(crate) fn move_left_unit(home: &EnrolmentDirectory) -> Result<Option<String>
 pub(super) fn merge_units(left: &SystemdUnit, own: &SystemdUnit) -> Result<String> {
     check_user_may_change_unit(left)?;
     let [from, to] = [left, own].map(environment::environment_file_path);
-    environment::add_missing_variables(&from, &to)?;
     remove_unit(left)?;
     Ok(format!(
-        "The service {} has got the variables of {}, which is removed.",
-        own.name, left.name
+        "The service {} is removed. If {} has variables, such as keys for S3, copy them into {}.",
+        left.name,
+        from.display(),
+        to.display()
     ))
 }
 

@@ -50,7 +50,8 @@ pub(super) fn is_up_to_date(unit: &SystemdUnit, program: &Path) -> Result<bool> 
 
 fn describe_unit(unit: &SystemdUnit, invocation: &str) -> Result<String> {
     // The service's user may not read the variables.
-    let variables_changed = environment_file_path(unit).metadata()?.modified()?;
+    let variables_changed =
+        environment_file_path(unit).metadata().and_then(|it| it.modified()).ok();
     let text = std::fs::read_to_string(&unit.file)?;
     Ok(format!("{invocation} {}", hash(format!("{text} {variables_changed:?}").as_bytes())))
 }

@@ -321,8 +321,8 @@ pub(super) fn socket_drop_in_path(unit: &SystemdUnit) -> Option<PathBuf> {
     Some(Path::new(SYSTEM_UNITS).join(proxy_socket_unit_name(unit)? + ".d").join(DROP_IN))
 }
 
-/// The directory in `archive.url`; `None` without an archive, and for one in S3.
-pub(super) fn archive_directory(home: &EnrolmentDirectory) -> Option<PathBuf> {
+/// The setting `archive.url`, as far as this node knows it.
+pub(super) fn archive_url(home: &EnrolmentDirectory) -> Option<String> {
     let request = Verb::ConfigShow(ConfigShow {});
     let url = match running_in(home).map(|node| node.client.read::<ConfigListing>(request)) {
         Some(Ok(listing)) => {
@@ -332,6 +332,12 @@ pub(super) fn archive_directory(home: &EnrolmentDirectory) -> Option<PathBuf> {
             known_state(&PosixDisk::read_only(home.path())).ok()??.setting(ARCHIVE_URL)?.to_owned()
         }
     };
+    Some(url)
+}
+
+/// The directory in `archive.url`; `None` without an archive, and for one in S3.
+pub(super) fn archive_directory(home: &EnrolmentDirectory) -> Option<PathBuf> {
+    let url = archive_url(home)?;
     Some(PathBuf::from(url.trim_start_matches("file://"))).filter(|path| path.is_absolute())
 }
 

@@ -5,6 +5,7 @@ use std::path::Path;
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
 
+use crate::archive::AwsVariables;
 use crate::enrolment::{ENVIRONMENT_FILE, SERVICE_MOUNTS};
 use crate::procfs;
 
@@ -12,11 +13,12 @@ use crate::procfs;
 pub(super) fn archive_error_hint(url: &str) -> Option<String> {
     let environment = std::env::var(ENVIRONMENT_FILE).ok()?;
     if url.starts_with("s3://") {
-        let is_set = |name: std::ffi::OsString| name.to_string_lossy().starts_with("AWS_");
-        return (!std::env::vars_os().any(|(name, _)| is_set(name))).then(|| {
+        let lacks_keys = AwsVariables::from_environment().is_ok_and(|set| !set.has_keys());
+        return lacks_keys.then(|| {
             format!(
-                "the service has no AWS_* variables. On each node's host, put them into its environment file (here \
-                 {environment}), and run `packmaster service`. The error is: "
+                "the service has no keys for S3. On each node's host, put AWS_ACCESS_KEY_ID=... and \
+                 AWS_SECRET_ACCESS_KEY=... into its environment file (here {environment}), and run \
+                 `packmaster service`. The error is: "
             )
         });
     }
