@@ -122,7 +122,7 @@ mod tests {
     #[test]
     fn an_error_names_its_cause_once() {
         let source = std::io::Error::other("another process has it open for writing");
-        let error = DiskError::Io { verb: "lock", name: "site.durus".into(), source };
+        let error = DiskError::Io { verb: "lock".into(), name: "site.durus".into(), source };
         let error = anyhow::Error::from(error).context("pack site.durus");
         let wanted = "pack site.durus: lock site.durus: another process has it open for writing";
         assert_eq!(error_text(&error), wanted);

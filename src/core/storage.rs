@@ -53,9 +53,8 @@ pub enum DiskError {
     /// A system call has failed.
     #[error("{verb} {name}: {source}")]
     Io {
-        /// The operation, such as "read".
-        #[serde(deserialize_with = "crate::replay_log::deserialize_literal")]
-        verb: crate::replay_log::Literal,
+        /// The operation.
+        verb: DiskVerb,
         /// The file's name on the disk.
         name: String,
         /// The error of the operating system.
@@ -65,9 +64,8 @@ pub enum DiskError {
     /// No file has this name.
     #[error("{verb} {name}: no such file")]
     Missing {
-        /// The operation, such as "read".
-        #[serde(deserialize_with = "crate::replay_log::deserialize_literal")]
-        verb: crate::replay_log::Literal,
+        /// The operation.
+        verb: DiskVerb,
         /// The file's name on the disk.
         name: String,
     },
@@ -125,19 +123,44 @@ pub enum DiskError {
     },
 }
 
-/// The verb of a [`DiskError::Io`] from the sync of a file. A failed sync is never retried, and is recognized by this
-/// constant or the next two. The error is a released type, so it cannot get a field for that.
-pub const SYNC_FILE_VERB: &str = "sync";
-/// The same for the sync of a directory.
-pub const SYNC_DIRECTORY_VERB: &str = "sync directory";
-/// The same for an operation that was left out because an earlier one has failed.
-const VERB_SKIPPED_AFTER_FAILURE: &str = "sync or write after a failure";
+/// The operation that has failed. Those that decide what happens next have a variant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
+pub enum DiskVerb {
+    /// The sync of a file.
+    #[error("sync")]
+    SyncFile,
+    /// The sync of a directory.
+    #[error("sync directory")]
+    SyncDirectory,
+    /// An operation that was left out because an earlier one has failed.
+    #[error("sync or write after a failure")]
+    Skipped,
+    /// `DiskFile::is_named` has found that the node is displaced, and that the file still has a name somewhere. The
+    /// source of the error is a whole message.
+    #[error("leave directory")]
+    LeaveDirectory,
+    /// The same for a file that has no name, so that its handle may be the last copy.
+    #[error("wait for directory")]
+    WaitForDirectory,
+    /// Any other operation, such as "read". The word is only for messages.
+    #[error("{0}")]
+    Other(
+        #[serde(deserialize_with = "crate::replay_log::deserialize_literal")]
+        crate::replay_log::Literal,
+    ),
+}
+
+impl From<&'static str> for DiskVerb {
+    fn from(word: &'static str) -> DiskVerb {
+        DiskVerb::Other(word)
+    }
+}
 
 impl DiskError {
     /// Whether a sync has failed. After that, it is not known what is on the medium.
     pub fn is_failed_sync(&self) -> bool {
         let DiskError::Io { verb, .. } = self else { return false };
-        [SYNC_FILE_VERB, SYNC_DIRECTORY_VERB, VERB_SKIPPED_AFTER_FAILURE].contains(verb)
+        matches!(verb, DiskVerb::SyncFile | DiskVerb::SyncDirectory | DiskVerb::Skipped)
     }
 
     /// Whether this user lacks a permission, so that the error says nothing about the file's content.

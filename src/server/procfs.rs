@@ -161,11 +161,6 @@ fn parse_mount(line: &str) -> Option<Mount> {
     })
 }
 
-/// The mount table in the format of fstab(5), which the released field `HostSystemFiles::mounts` has.
-pub(crate) fn mounts_as_fstab() -> String {
-    read_table("/proc/self/mounts")
-}
-
 /// Reads a table of the system, which need not be UTF-8. Other bytes get the escapes of `decode_path`. An unreadable
 /// file counts as empty.
 pub(crate) fn read_table(path: impl AsRef<Path>) -> String {

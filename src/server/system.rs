@@ -10,7 +10,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::UNIX_EPOCH;
 
 use nix::unistd::User;
-use packmaster_core::storage::DiskError;
+use packmaster_core::storage::{DiskError, DiskVerb};
 
 /// The directory of `path`, which is `.` for a bare file name.
 pub fn parent(path: &Path) -> &Path {
@@ -97,9 +97,9 @@ pub fn follow_links(path: &Path) -> PathBuf {
 }
 
 /// The failure of `verb` on the file `name`.
-pub fn disk_error(verb: &'static str, name: &str, source: io::Error) -> DiskError {
+pub fn disk_error(verb: impl Into<DiskVerb> + Copy, name: &str, source: io::Error) -> DiskError {
     crate::sudo::note_if_denied(&source);
-    DiskError::Io { verb, name: name.to_owned(), source }
+    DiskError::Io { verb: verb.into(), name: name.to_owned(), source }
 }
 
 /// A user of this host.

@@ -30,7 +30,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 pub use damage::{DamageTarget, Image, LostFile};
 pub use memory::MemoryCorruptionDisk;
-use packmaster_core::storage::{Disk, DiskError, DiskFile, SYNC_FILE_VERB};
+use packmaster_core::storage::{Disk, DiskError, DiskFile, DiskVerb};
 use trouble::DiskFaults;
 pub use trouble::{BuildDefect, Error, FreeSpace};
 
@@ -229,7 +229,7 @@ impl DiskState {
         self.inodes.retain(|number, _| used.contains(number));
     }
 
-    fn change(&mut self, verb: &'static str, name: &str) -> Result<(), DiskError> {
+    fn change(&mut self, verb: impl Into<DiskVerb> + Copy, name: &str) -> Result<(), DiskError> {
         if let Some(left) = &mut self.fuse {
             if *left == 0 {
                 self.broken = true;
@@ -240,7 +240,7 @@ impl DiskState {
         self.alive(verb, name)
     }
 
-    fn alive(&self, verb: &'static str, name: &str) -> Result<(), DiskError> {
+    fn alive(&self, verb: impl Into<DiskVerb> + Copy, name: &str) -> Result<(), DiskError> {
         if self.broken { Err(dead(verb, name)) } else { Ok(()) }
     }
 
@@ -252,21 +252,21 @@ impl DiskState {
         number
     }
 
-    fn number(&self, verb: &'static str, name: &str) -> Result<u64, DiskError> {
+    fn number(&self, verb: impl Into<DiskVerb> + Copy, name: &str) -> Result<u64, DiskError> {
         let target = match self.names.get(name) {
             Some(Entry::Link(target)) => target.as_str(),
             _ => name,
         };
         match self.names.get(target) {
             Some(Entry::File(number)) => Ok(*number),
-            _ => Err(DiskError::Missing { verb, name: name.to_owned() }),
+            _ => Err(DiskError::Missing { verb: verb.into(), name: name.to_owned() }),
         }
     }
 }
 
-fn dead(verb: &'static str, name: &str) -> DiskError {
+fn dead(verb: impl Into<DiskVerb> + Copy, name: &str) -> DiskError {
     let source = std::io::Error::other("this process is dead");
-    DiskError::Io { verb, name: name.to_owned(), source }
+    DiskError::Io { verb: verb.into(), name: name.to_owned(), source }
 }
 
 fn apply_name(names: &mut BTreeMap<String, Entry>, op: DirOp) {
@@ -311,7 +311,11 @@ struct SimFile {
 }
 
 impl SimDisk {
-    fn lock(&self, verb: &'static str, name: &str) -> Result<MutexGuard<'_, DiskState>, DiskError> {
+    fn lock(
+        &self,
+        verb: impl Into<DiskVerb> + Copy,
+        name: &str,
+    ) -> Result<MutexGuard<'_, DiskState>, DiskError> {
         let disk_state = self.medium.lock();
         if disk_state.life == self.life { Ok(disk_state) } else { Err(dead(verb, name)) }
     }
@@ -373,7 +377,7 @@ impl Disk for SimDisk {
     fn rename(&self, from: &str, to: &str) -> Result<(), DiskError> {
         let mut disk_state = self.lock("rename", from)?;
         disk_state.change("rename", from)?;
-        let missing = || DiskError::Missing { verb: "rename", name: from.to_owned() };
+        let missing = || DiskError::Missing { verb: "rename".into(), name: from.to_owned() };
         let entry = disk_state.names.remove(from).ok_or_else(missing)?;
         disk_state.names.insert(to.to_owned(), entry.clone());
         let op = DirOp::Rename { from: from.to_owned(), to: to.to_owned(), entry };
@@ -384,7 +388,7 @@ impl Disk for SimDisk {
     fn remove(&self, name: &str) -> Result<(), DiskError> {
         let mut disk_state = self.lock("remove", name)?;
         disk_state.change("remove", name)?;
-        let missing = || DiskError::Missing { verb: "remove", name: name.to_owned() };
+        let missing = || DiskError::Missing { verb: "remove".into(), name: name.to_owned() };
         disk_state.names.remove(name).ok_or_else(missing)?;
         disk_state.dir_ops.push(DirOp::Remove { name: name.to_owned() });
         Ok(())
@@ -397,13 +401,13 @@ impl Disk for SimDisk {
     }
 
     fn sync_dir(&self) -> Result<(), DiskError> {
-        let mut disk_state = self.lock(SYNC_FILE_VERB, ".")?;
-        disk_state.change(SYNC_FILE_VERB, ".")?;
+        let mut disk_state = self.lock(DiskVerb::SyncFile, ".")?;
+        disk_state.change(DiskVerb::SyncFile, ".")?;
         disk_state.syncs += 1;
         disk_state.names_changed = true;
         if disk_state.strikes(Error::Sync) {
             disk_state.fail_sync_dir();
-            return Err(trouble::failed(SYNC_FILE_VERB, "."));
+            return Err(trouble::failed(DiskVerb::SyncFile, "."));
         }
         if !(disk_state.names_cached && disk_state.dir_ops.is_empty()) {
             disk_state.durable_names = disk_state.names.clone();
@@ -439,7 +443,7 @@ impl Disk for SimDisk {
 impl SimFile {
     fn enter(
         &self,
-        verb: &'static str,
+        verb: impl Into<DiskVerb> + Copy,
         changes: bool,
     ) -> Result<MutexGuard<'_, DiskState>, DiskError> {
         let mut disk_state = self.medium.lock();
@@ -454,7 +458,7 @@ impl SimFile {
         if disk_state.inodes.contains_key(&disk_state.led_to(self.number)) {
             Ok(disk_state)
         } else {
-            Err(DiskError::Missing { verb, name: self.name.clone() })
+            Err(DiskError::Missing { verb: verb.into(), name: self.name.clone() })
         }
     }
 
@@ -564,7 +568,7 @@ impl DiskFile for SimFile {
     }
 
     fn sync(&self) -> Result<(), DiskError> {
-        let mut disk_state = self.enter(SYNC_FILE_VERB, true)?;
+        let mut disk_state = self.enter(DiskVerb::SyncFile, true)?;
         disk_state.syncs += 1;
         let number = disk_state.led_to(self.number);
         let fails = disk_state.strikes(Error::Sync);
@@ -591,6 +595,6 @@ impl DiskFile for SimFile {
         // To compare long files at every sync would take most of a run.
         let tail = inode.written.len().saturating_sub(1 << 20);
         debug_assert!(inode.cached || inode.durable.get(tail..) == inode.written.get(tail..));
-        if fails { Err(trouble::failed(SYNC_FILE_VERB, &self.name)) } else { Ok(()) }
+        if fails { Err(trouble::failed(DiskVerb::SyncFile, &self.name)) } else { Ok(()) }
     }
 }

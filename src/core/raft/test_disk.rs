@@ -81,7 +81,7 @@ impl TestDisk {
         let mut inner = self.lock();
         if inner.changes_until_failure == Some(0) {
             let source = std::io::Error::other("told to fail");
-            return Err(DiskError::Io { verb: "change", name: "test disk".into(), source });
+            return Err(DiskError::Io { verb: "change".into(), name: "test disk".into(), source });
         }
         inner.changes_until_failure = inner.changes_until_failure.map(|left| left - 1);
         Ok(inner)
@@ -165,7 +165,7 @@ impl DiskFile for TestFile {
 impl Disk for TestDisk {
     fn open(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError> {
         let inner = self.lock();
-        let missing = DiskError::Missing { verb: "open", name: name.into() };
+        let missing = DiskError::Missing { verb: "open".into(), name: name.into() };
         let inode = *inner.names.get(name).ok_or(missing)?;
         Ok(Arc::new(TestFile { disk: self.clone(), inode, name: name.into() }))
     }
@@ -184,7 +184,7 @@ impl Disk for TestDisk {
 
     fn rename(&self, from: &str, to: &str) -> Result<(), DiskError> {
         let mut inner = self.lock_for_change()?;
-        let missing = DiskError::Missing { verb: "rename", name: from.into() };
+        let missing = DiskError::Missing { verb: "rename".into(), name: from.into() };
         let inode = inner.names.remove(from).ok_or(missing)?;
         inner.names.insert(to.into(), inode);
         Ok(())
@@ -192,7 +192,7 @@ impl Disk for TestDisk {
 
     fn remove(&self, name: &str) -> Result<(), DiskError> {
         let mut inner = self.lock_for_change()?;
-        let missing = DiskError::Missing { verb: "remove", name: name.into() };
+        let missing = DiskError::Missing { verb: "remove".into(), name: name.into() };
         inner.names.remove(name).map(|_| ()).ok_or(missing)
     }
 
@@ -208,7 +208,7 @@ impl Disk for TestDisk {
 
     fn set_link(&self, name: &str, _target: &str) -> Result<(), DiskError> {
         let source = std::io::ErrorKind::Unsupported.into();
-        Err(DiskError::Io { verb: "link", name: name.into(), source })
+        Err(DiskError::Io { verb: "link".into(), name: name.into(), source })
     }
 
     fn read_link(&self, _name: &str) -> Result<Option<String>, DiskError> {

@@ -98,7 +98,7 @@ impl FileCopy {
         let read =
             locked(&self.source).read(self.source_offer.id, offset, buf, self.source_offer.len);
         read.map_err(|error: SourceError| DiskError::Io {
-            verb: "read",
+            verb: "read".into(),
             name: self.source_offer.name.clone(),
             source: std::io::Error::other(error),
         })

@@ -83,7 +83,7 @@ mod tests {
     use crate::storage::mem::MemDisk;
 
     fn io(kind: std::io::ErrorKind) -> DiskError {
-        DiskError::Io { verb: "write", name: "g".into(), source: kind.into() }
+        DiskError::Io { verb: "write".into(), name: "g".into(), source: kind.into() }
     }
 
     #[test]

@@ -32,18 +32,13 @@ use serde::{Deserialize, Serialize};
 
 use super::loss::{self, LossBound};
 use super::task::{CURRENT, RECOVERING};
-use super::{Disk, DiskError, DiskFile, promise, reserve, synced, whole};
+use super::{Disk, DiskError, DiskFile, DiskVerb, promise, reserve, synced, whole};
 use crate::types::{Epoch, Generation};
 
 /// Bytes copied at a time.
 pub const PIECE: u64 = 1 << 20;
 /// Added to a data file's name for the copy.
 pub const AGAIN: &str = ".again";
-/// The verb of the [`DiskError::Io`] with which `DiskFile::is_named` says that the node is displaced, and that the file
-/// still has a name somewhere. The source of the error is a whole message.
-pub const DISPLACED_VERB: &str = "leave directory";
-/// The same for a file that has no name, so that its handle may be the last copy.
-pub const DISPLACED_NAMELESS_VERB: &str = "wait for directory";
 
 /// A small file that does not change while a process runs: name and content.
 pub type ConstantFile = (String, Vec<u8>);
@@ -115,8 +110,8 @@ impl Displaced {
     pub fn from_error(error: &DiskError) -> Option<Displaced> {
         let DiskError::Io { verb, source, .. } = error else { return None };
         match *verb {
-            DISPLACED_VERB => Some(Displaced::WithName(source.to_string())),
-            DISPLACED_NAMELESS_VERB => Some(Displaced::Nameless(source.to_string())),
+            DiskVerb::LeaveDirectory => Some(Displaced::WithName(source.to_string())),
+            DiskVerb::WaitForDirectory => Some(Displaced::Nameless(source.to_string())),
             _ => None,
         }
     }
@@ -226,7 +221,7 @@ fn ensure_space_for_copy(disk: &dyn Disk, copy: &str, bytes: u64) -> Result<(), 
         return Ok(());
     }
     let source = std::io::ErrorKind::StorageFull.into();
-    Err(DiskError::Io { verb: "write", name: copy.into(), source })
+    Err(DiskError::Io { verb: "write".into(), name: copy.into(), source })
 }
 
 /// Copies the file and compares the copy. The content is durable when this returns, but not the name.

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::{Disk, DiskError, DiskFile};
+use super::{Disk, DiskError, DiskFile, DiskVerb};
 
 /// The result of `free_bytes`. Memory has no limit of its own.
 const REPORTED_FREE_BYTES: u64 = 1 << 40;
@@ -70,8 +70,12 @@ impl MemDisk {
         }
     }
 
-    fn open_handle(&self, verb: &'static str, name: &str) -> Result<Arc<dyn DiskFile>, DiskError> {
-        let missing = || DiskError::Missing { verb, name: name.to_owned() };
+    fn open_handle(
+        &self,
+        verb: impl Into<DiskVerb> + Copy,
+        name: &str,
+    ) -> Result<Arc<dyn DiskFile>, DiskError> {
+        let missing = || DiskError::Missing { verb: verb.into(), name: name.to_owned() };
         let content = self.find_file_content(name).ok_or_else(missing)?;
         Ok(Arc::new(MemFile { name: name.to_owned(), content, disk: self.clone() }))
     }
@@ -93,14 +97,14 @@ impl Disk for MemDisk {
 
     fn rename(&self, from: &str, to: &str) -> Result<(), DiskError> {
         let mut names = lock(&self.entries_by_name);
-        let missing = || DiskError::Missing { verb: "rename", name: from.to_owned() };
+        let missing = || DiskError::Missing { verb: "rename".into(), name: from.to_owned() };
         let entry = names.remove(from).ok_or_else(missing)?;
         names.insert(to.to_owned(), entry);
         Ok(())
     }
 
     fn remove(&self, name: &str) -> Result<(), DiskError> {
-        let missing = || DiskError::Missing { verb: "remove", name: name.to_owned() };
+        let missing = || DiskError::Missing { verb: "remove".into(), name: name.to_owned() };
         lock(&self.entries_by_name).remove(name).map(|_| ()).ok_or_else(missing)
     }
 
@@ -140,7 +144,7 @@ impl DiskFile for MemFile {
     }
 
     fn lead_to(&self, name: &str) -> Result<(), DiskError> {
-        let missing = || DiskError::Missing { verb: "open", name: name.to_owned() };
+        let missing = || DiskError::Missing { verb: "open".into(), name: name.to_owned() };
         let content = self.disk.find_file_content(name).ok_or_else(missing)?;
         let bytes = lock(&content).clone();
         let before = self.shared_buffer();

@@ -190,10 +190,15 @@ pub fn release_space(disk: &dyn Disk, bytes: u64, kept_bytes: u64) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::storage::DiskVerb;
     use crate::storage::mem::MemDisk;
 
-    fn no_space(verb: &'static str) -> DiskError {
-        DiskError::Io { verb, name: "file".into(), source: std::io::ErrorKind::StorageFull.into() }
+    fn no_space(verb: impl Into<DiskVerb> + Copy) -> DiskError {
+        DiskError::Io {
+            verb: verb.into(),
+            name: "file".into(),
+            source: std::io::ErrorKind::StorageFull.into(),
+        }
     }
 
     fn disk_with_reserve() -> MemDisk {

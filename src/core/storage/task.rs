@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 use super::block_repair::{self, BlockPatch, RepairOutcome};
 use super::loss::{self, LossBound};
 use super::{
-    Disk, DiskError, DiskFile, disk_space, file_check, promise, reserve, synced, waiting_tasks,
-    whole,
+    Disk, DiskError, DiskFile, DiskVerb, disk_space, file_check, promise, reserve, synced,
+    waiting_tasks, whole,
 };
 use crate::types::{Chain, Epoch, Generation};
 
@@ -405,7 +405,7 @@ fn sync_appended_files(
 
 fn skipped_after_failure_error(why: &str) -> DiskError {
     let source = std::io::Error::other(why.to_string());
-    DiskError::Io { verb: super::VERB_SKIPPED_AFTER_FAILURE, name: "data file".into(), source }
+    DiskError::Io { verb: DiskVerb::Skipped, name: "data file".into(), source }
 }
 
 fn perform_non_append_task(disk: &dyn Disk, task: DiskTask) -> Result<DiskTaskResult, DiskError> {

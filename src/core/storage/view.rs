@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use super::{Disk, DiskError, DiskFile};
+use super::{Disk, DiskError, DiskFile, DiskVerb};
 
 /// The operations that are needed to read something like a file.
 pub trait ReadableFile: Send + Sync {
@@ -19,9 +19,9 @@ pub trait ReadableFile: Send + Sync {
 pub struct ReadOnlyFileAdapter<V>(pub V);
 
 impl<V: ReadableFile> ReadOnlyFileAdapter<V> {
-    fn read_only_error(&self, verb: &'static str) -> DiskError {
+    fn read_only_error(&self, verb: impl Into<DiskVerb> + Copy) -> DiskError {
         let source = io::Error::new(io::ErrorKind::Unsupported, "it is open for reading only");
-        DiskError::Io { verb, name: self.0.name().to_owned(), source }
+        DiskError::Io { verb: verb.into(), name: self.0.name().to_owned(), source }
     }
 }
 
@@ -48,7 +48,7 @@ impl<V: ReadableFile> DiskFile for ReadOnlyFileAdapter<V> {
         Err(self.read_only_error("truncate"))
     }
     fn sync(&self) -> Result<(), DiskError> {
-        Err(self.read_only_error(super::SYNC_FILE_VERB))
+        Err(self.read_only_error(DiskVerb::SyncFile))
     }
 }
 

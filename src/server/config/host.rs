@@ -1,6 +1,7 @@
 //! Checks a configuration against this host. `config check` and the start of a node use the same checks.
 
 use std::net::IpAddr;
+use std::path::PathBuf;
 
 use super::{Config, Tls, host_and_port, mounts};
 use crate::procfs;
@@ -20,7 +21,8 @@ pub enum HostConfigProblem {
 pub struct HostSystemFiles {
     pub hosts: String,
     pub fstab: String,
-    pub mounts: String,
+    /// Where something is mounted.
+    pub mount_points: Vec<PathBuf>,
 }
 
 impl HostSystemFiles {
@@ -28,7 +30,7 @@ impl HostSystemFiles {
         HostSystemFiles {
             hosts: procfs::read_table("/etc/hosts"),
             fstab: procfs::read_table("/etc/fstab"),
-            mounts: mounts::real_mounts_as_fstab(),
+            mount_points: mounts::real_mount_points(&procfs::mounts()),
         }
     }
 
@@ -191,7 +193,7 @@ impl Config {
 mod tests {
     use std::fs;
     use std::os::unix::fs::PermissionsExt;
-    use std::path::Path;
+    use std::path::{Path, PathBuf};
 
     use super::*;
     use crate::config::EXAMPLE;
@@ -201,14 +203,17 @@ mod tests {
     const FSTAB: &str = "# what\nUUID=1 / ext4 defaults 0 1\n/dev/b /srv/big\\040disk ext4 defaults 0 2\nx none swap 0 \
         0\n";
 
-    fn findings(mounts: &str, edit: impl Fn(&mut Config)) -> Vec<String> {
+    fn findings(mounted: &[&str], edit: impl Fn(&mut Config)) -> Vec<String> {
         let mut config = Config::parse(EXAMPLE, "example", &[]).unwrap();
         config.listen.peer = "127.0.0.1:3972".into();
         config.members.iter_mut().for_each(|member| member.peer = "127.0.0.1:3972".into());
         config.tls = Tls::Absent;
         edit(&mut config);
-        let host =
-            HostSystemFiles { hosts: HOSTS.into(), fstab: FSTAB.into(), mounts: mounts.into() };
+        let host = HostSystemFiles {
+            hosts: HOSTS.into(),
+            fstab: FSTAB.into(),
+            mount_points: mounted.iter().map(PathBuf::from).collect(),
+        };
         let text = |finding| match finding {
             HostConfigProblem::Wrong(text) => format!("wrong: {text}"),
             HostConfigProblem::Odd(text) => format!("odd: {text}"),
@@ -226,8 +231,11 @@ mod tests {
         let wrong = |allow: &str| {
             let set = [format!("listen.allow.peer={allow}")];
             let config = Config::parse(EXAMPLE, "example", &set).unwrap();
-            let host =
-                HostSystemFiles { hosts: HOSTS.into(), fstab: FSTAB.into(), mounts: String::new() };
+            let host = HostSystemFiles {
+                hosts: HOSTS.into(),
+                fstab: FSTAB.into(),
+                mount_points: Vec::new(),
+            };
             let found = config.findings(&host);
             let about = |problem: &HostConfigProblem| match problem {
                 HostConfigProblem::Wrong(why) => why.contains("allow.peer"),
@@ -241,16 +249,16 @@ mod tests {
 
     #[test]
     fn a_cluster_on_one_host_is_fine() {
-        assert_eq!(findings("/dev/a / ext4 rw 0 0\n", |_| ()), [""; 0]);
+        assert_eq!(findings(&["/"], |_| ()), [""; 0]);
     }
 
     #[test]
     fn directories_are_checked() {
         let on_big = |config: &mut Config| config.data = "/srv/big disk/n1".into();
-        one(&findings("/dev/a / ext4 rw 0 0\n", on_big), "wrong: data: /srv/big disk/n1 is on");
-        let mounted = "/dev/a / ext4 rw 0 0\n/dev/b /srv/big\\040disk ext4 rw 0 0\n";
+        one(&findings(&["/"], on_big), "wrong: data: /srv/big disk/n1 is on");
+        let mounted = &["/", "/srv/big disk"];
         assert_eq!(findings(mounted, on_big), [""; 0]);
-        assert_eq!(findings("", on_big), [""; 0], "nobody can tell");
+        assert_eq!(findings(&[], on_big), [""; 0], "nobody can tell");
         one(
             &findings(mounted, |config| config.data = "data".into()),
             "odd: data: data is a relative path",
@@ -264,33 +272,33 @@ mod tests {
     #[test]
     fn addresses_are_checked() {
         let other_port = |config: &mut Config| config.listen.peer = "127.0.0.1:5000".into();
-        one(&findings("", other_port), "odd: listen.peer: this node listens on port 5000");
+        one(&findings(&[], other_port), "odd: listen.peer: this node listens on port 5000");
         let by_name = |config: &mut Config| {
             config.listen.peer = "db1:3972".into();
             config.members[1].peer = "db2:3972".into();
         };
-        one(&findings("", by_name), "wrong: listen.peer: db1 (127.0.1.1) is this host's loopback");
+        one(&findings(&[], by_name), "wrong: listen.peer: db1 (127.0.1.1) is this host's loopback");
     }
 
     #[test]
     fn an_open_peer_port_needs_tls_or_a_decision() {
         let open = |config: &mut Config| config.listen.peer = "0.0.0.0:3972".into();
-        one(&findings("", open), "wrong: listen.peer: other hosts can connect to 0.0.0.0:3972");
+        one(&findings(&[], open), "wrong: listen.peer: other hosts can connect to 0.0.0.0:3972");
         let decided = |config: &mut Config| {
             open(config);
             config.tls = Tls::Unprotected;
         };
-        one(&findings("", decided), "odd: tls.mode: the peer port is unprotected");
+        one(&findings(&[], decided), "odd: tls.mode: the peer port is unprotected");
     }
 
     #[test]
     fn open_durus_ports_and_the_files_of_ports_are_reported() {
         let open =
             |config: &mut Config| config.listen.durus = vec!["0.0.0.0:2972".parse().unwrap()];
-        one(&findings("", open), "odd: listen.allow.durus: is missing");
+        one(&findings(&[], open), "odd: listen.allow.durus: is missing");
         let with = |set: &str| {
             let given = Config::parse(EXAMPLE, "example", &[set.into()]).unwrap();
-            findings("", |it| {
+            findings(&[], |it| {
                 (it.listeners, it.http) = (given.listeners.clone(), given.http.clone())
             })
         };
@@ -304,14 +312,14 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let chmod = |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode));
         chmod(home.path(), 0o755).unwrap();
-        one(&findings("", |config| config.data = home.path().into()), "chmod 700");
+        one(&findings(&[], |config| config.data = home.path().into()), "chmod 700");
         Authority::create(home.path(), "shop").unwrap();
         let made = Authority::open(home.path()).unwrap().certify(Role::Node, "n1", DAY * 99);
         let files = PemFilePaths::of_directory(&made.unwrap().directory);
         chmod(&files.ca, 0o666).unwrap();
-        one(&findings("", |config| config.tls = Tls::Required(files.clone())), "chmod o-w");
+        one(&findings(&[], |config| config.tls = Tls::Required(files.clone())), "chmod o-w");
         let files = PemFilePaths { ca: home.path().join("ca.pem"), ..files };
-        one(&findings("", |config| config.tls = Tls::Required(files.clone())), "a safe machine");
+        one(&findings(&[], |config| config.tls = Tls::Required(files.clone())), "a safe machine");
     }
 
     #[test]
@@ -327,22 +335,22 @@ mod tests {
                 config.tls = Tls::Required(PemFilePaths::of_directory(&made.directory));
             }
         };
-        assert_eq!(findings("", with(Role::Node, "n1", 100)), [""; 0]);
-        one(&findings("", with(Role::Node, "n1", 20)), "odd: tls.cert:");
+        assert_eq!(findings(&[], with(Role::Node, "n1", 100)), [""; 0]);
+        one(&findings(&[], with(Role::Node, "n1", 20)), "odd: tls.cert:");
         one(
-            &findings("", with(Role::Node, "n2", 100)),
+            &findings(&[], with(Role::Node, "n2", 100)),
             "the certificate of node n2 of cluster shop",
         );
-        one(&findings("", with(Role::Admin, "n1", 100)), "the certificate of admin n1 of cluster");
+        one(&findings(&[], with(Role::Admin, "n1", 100)), "the certificate of admin n1 of cluster");
         let of_n1 = with(Role::Node, "n1", 100);
         let key = dir.join("node-n1/key.pem");
         fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).unwrap();
         let command =
             format!("wrong: tls: {0} can be read by other users: chmod 600 {0}", key.display());
-        one(&findings("", &of_n1), &command);
+        one(&findings(&[], &of_n1), &command);
         fs::copy(dir.join("node-n2/key.pem"), &key).unwrap();
-        one(&findings("", &of_n1), "this key does not belong to the certificate");
+        one(&findings(&[], &of_n1), "this key does not belong to the certificate");
         fs::remove_file(&key).unwrap();
-        one(&findings("", &of_n1), "wrong: tls: cannot read");
+        one(&findings(&[], &of_n1), "wrong: tls: cannot read");
     }
 }

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use super::HostSystemFiles;
-use crate::procfs::{self, Mount, decode_path};
+use crate::procfs::{Mount, decode_path};
 use crate::system::{follow_links, is_same_file};
 
 /// How many bind mounts in a row are followed to their disk.
@@ -25,20 +25,11 @@ fn parse_line(line: &str) -> Option<TableLine> {
     Some(TableLine { mount_point, bind_source: is_bind.then(|| decode_path(source)) })
 }
 
-/// The mount table without the directories that are only mounted on themselves. The sandbox of a systemd unit makes
+/// The mount points, without the directories that are only mounted on themselves. The sandbox of a systemd unit makes
 /// such a mount for each writable path, whether or not a disk is there.
-pub(super) fn real_mounts_as_fstab() -> String {
-    without_sandbox(&procfs::mounts_as_fstab(), &procfs::mounts())
-}
-
-fn without_sandbox(table: &str, mounts: &[Mount]) -> String {
-    let is_real = |line: &&str| {
-        let point = parse_line(line).map(|line| line.mount_point);
-        let mut there =
-            mounts.iter().filter(|it| Some(&it.mount_point) == point.as_ref()).peekable();
-        there.peek().is_none() || there.any(|mount| !is_mounted_on_itself(mount, mounts))
-    };
-    table.split_inclusive('\n').filter(is_real).collect()
+pub(super) fn real_mount_points(mounts: &[Mount]) -> Vec<PathBuf> {
+    let real = mounts.iter().filter(|mount| !is_mounted_on_itself(mount, mounts));
+    real.map(|mount| mount.mount_point.clone()).collect()
 }
 
 fn is_mounted_on_itself(mount: &Mount, all: &[Mount]) -> bool {
@@ -58,10 +49,8 @@ impl HostSystemFiles {
     /// The innermost mount point above `path` that has something mounted. Links are followed.
     pub(crate) fn mount_point_of(&self, path: &Path) -> Option<PathBuf> {
         let path = follow_links(path);
-        let points = self.mounts.lines().filter_map(parse_line).map(|line| line.mount_point);
-        points
-            .filter(|point| path.starts_with(point))
-            .max_by_key(|point| point.components().count())
+        let above = self.mount_points.iter().filter(|point| path.starts_with(point));
+        above.max_by_key(|point| point.components().count()).cloned()
     }
 
     /// Whether `path` is below `point`, and nothing is mounted on `point` or between the two.
@@ -107,11 +96,15 @@ mod tests {
 
     use super::*;
 
-    const ROOT: &str = "/dev/a / ext4 rw 0 0\n";
+    const ROOT: &[&str] = &["/"];
 
-    fn unmounted(fstab: &str, mounts: &str, path: &str) -> Option<PathBuf> {
-        let host =
-            HostSystemFiles { hosts: String::new(), fstab: fstab.into(), mounts: mounts.into() };
+    fn unmounted(
+        fstab: &str,
+        mounted: &[impl AsRef<Path>],
+        path: impl AsRef<Path>,
+    ) -> Option<PathBuf> {
+        let mount_points = mounted.iter().map(|point| point.as_ref().to_owned()).collect();
+        let host = HostSystemFiles { hosts: String::new(), fstab: fstab.into(), mount_points };
         host.unmounted_mount_point(path.as_ref())
     }
 
@@ -125,7 +118,7 @@ mod tests {
 
     #[test]
     fn a_disk_may_be_mounted_below_one_that_is_absent() {
-        let mounts = format!("{ROOT}/dev/c /usb/large ext4 rw 0 0\n");
+        let mounts = ["/", "/usb/large"];
         assert_eq!(unmounted("/dev/b /usb ext4 nofail 0 2", &mounts, "/usb/large/shop"), None);
         assert_eq!(
             unmounted("/dev/b /usb ext4 nofail 0 2", &mounts, "/usb/shop"),
@@ -136,10 +129,10 @@ mod tests {
     #[test]
     fn the_mounts_of_a_sandbox_are_no_disks() {
         let seen = |more: &str| {
-            let mounts =
-                procfs::parse_mounts(&format!("1 0 8:1 /@ / ro - btrfs /dev/a subvol=/@\n{more}"));
-            let table = without_sandbox(&format!("{ROOT}/dev/a /db btrfs rw 0 0\n"), &mounts);
-            unmounted("/dev/b /db ext4 nofail 0 2", &table, "/db").is_none()
+            let mounts = crate::procfs::parse_mounts(&format!(
+                "1 0 8:1 /@ / ro - btrfs /dev/a subvol=/@\n{more}"
+            ));
+            unmounted("/dev/b /db ext4 nofail 0 2", &real_mount_points(&mounts), "/db").is_none()
         };
         assert!(!seen("2 1 8:1 /@/db /db rw - btrfs /dev/a subvol=/@"));
         assert!(seen("2 1 8:2 / /db rw - ext4 /dev/b rw\n3 2 8:2 / /db rw - ext4 /dev/b rw"));
@@ -161,16 +154,11 @@ mod tests {
         {
             std::os::unix::fs::symlink(target, top.join(link)).unwrap();
         }
-        let table = |points: &[&str]| {
-            String::from_iter(
-                points.iter().map(|it| format!("x {}/{it} ext4 rw 0 0\n", top.display())),
-            )
-        };
+        let line = |point| format!("x {}/{point} ext4 rw 0 0\n", top.display());
+        let fstab = ["srv", "mnt", "mnt/large", "loop"].map(line).concat();
         let unmounted = |mounted: &[&str], path: &str| {
-            let fstab = table(&["srv", "mnt", "mnt/large", "loop"]);
-            let host =
-                HostSystemFiles { hosts: String::new(), fstab, mounts: table(mounted) + ROOT };
-            host.unmounted_mount_point(&top.join(path))
+            let points = mounted.iter().chain(ROOT).map(|point| top.join(point));
+            unmounted(&fstab, &Vec::from_iter(points), top.join(path))
         };
         for path in ["srv/shop", "var/srv/shop", "mnt/large/shop", "data"] {
             assert_eq!(unmounted(&["var/srv", "mnt/large"], path), None, "{path}");

@@ -33,7 +33,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 
 use packmaster_core::datadir::orphans;
-use packmaster_core::storage::{Disk, DiskError, DiskFile, SYNC_DIRECTORY_VERB};
+use packmaster_core::storage::{Disk, DiskError, DiskFile, DiskVerb};
 
 use self::file::{PosixFile, SharedOpenFile};
 use super::bound::BoundDirectory;
@@ -196,7 +196,11 @@ impl PosixDisk {
     }
 
     /// The path of a name, for messages. System calls need `SharedDiskState::locate`.
-    fn checked_path(&self, verb: &'static str, name: &str) -> Result<PathBuf, DiskError> {
+    fn checked_path(
+        &self,
+        verb: impl Into<DiskVerb> + Copy,
+        name: &str,
+    ) -> Result<PathBuf, DiskError> {
         let plain = Path::new(name).components().all(|part| matches!(part, Component::Normal(_)));
         if name.is_empty() || !plain {
             let why = "the name leads out of the data directory";
@@ -210,7 +214,7 @@ impl PosixDisk {
     /// the change, `mark_parent_dirs_dirty` must be called.
     fn prepare_for_write(
         &self,
-        verb: &'static str,
+        verb: impl Into<DiskVerb> + Copy,
         names: &[&str],
     ) -> Result<BoundPath, DiskError> {
         let failed = |error| to_disk_error(verb, &self.root.join(names[0]))(error);
@@ -231,7 +235,11 @@ impl PosixDisk {
     }
 
     /// Like `prepare_for_write`, for a new name. No other change waits for a removed directory, which has no files.
-    fn prepare_for_creation(&self, verb: &'static str, name: &str) -> Result<BoundPath, DiskError> {
+    fn prepare_for_creation(
+        &self,
+        verb: impl Into<DiskVerb> + Copy,
+        name: &str,
+    ) -> Result<BoundPath, DiskError> {
         self.shared.bound.get().inspect(|bound| bound.wait_until_files_can_be_created());
         self.prepare_for_write(verb, &[name])
     }
@@ -422,7 +430,7 @@ impl Disk for PosixDisk {
         let mut syncing = self.shared.lock_dir_sync();
         if let Some(why) = &*syncing {
             let why = io::Error::other(format!("an earlier sync of a directory failed: {why}"));
-            return Err(to_disk_error(SYNC_DIRECTORY_VERB, &self.root)(why));
+            return Err(to_disk_error(DiskVerb::SyncDirectory, &self.root)(why));
         }
         let changed = std::mem::take(&mut self.shared.lock_open_files().dirty_dirs);
         for dir in changed.iter().chain([&self.root]) {
@@ -438,7 +446,7 @@ impl Disk for PosixDisk {
                 } else {
                     self.shared.lock_open_files().dirty_dirs.extend(changed.iter().cloned())
                 }
-                return Err(to_disk_error(SYNC_DIRECTORY_VERB, dir)(error));
+                return Err(to_disk_error(DiskVerb::SyncDirectory, dir)(error));
             }
         }
         Ok(())
@@ -569,12 +577,15 @@ fn unlock(file: &File) {
 }
 
 /// Returns a function that converts an I/O error into a `DiskError` with the whole path.
-fn to_disk_error(verb: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DiskError {
+fn to_disk_error(
+    verb: impl Into<DiskVerb> + Copy,
+    path: &Path,
+) -> impl FnOnce(io::Error) -> DiskError {
     move |source| {
         let name = path.display().to_string();
         match source.kind() {
-            io::ErrorKind::NotFound => DiskError::Missing { verb, name },
-            _ => DiskError::Io { verb, name, source },
+            io::ErrorKind::NotFound => DiskError::Missing { verb: verb.into(), name },
+            _ => DiskError::Io { verb: verb.into(), name, source },
         }
     }
 }

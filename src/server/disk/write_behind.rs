@@ -12,7 +12,7 @@ use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 
-use packmaster_core::storage::{DiskError, DiskFile, SYNC_FILE_VERB};
+use packmaster_core::storage::{DiskError, DiskFile, DiskVerb};
 
 use crate::system::disk_error;
 
@@ -67,7 +67,7 @@ impl BackgroundWrittenFile {
         self.writer.lock().expect("a thread panicked while it sent a task")
     }
 
-    fn wait_for_pending_writes(&self, verb: &'static str) -> Result<(), DiskError> {
+    fn wait_for_pending_writes(&self, verb: impl Into<DiskVerb> + Copy) -> Result<(), DiskError> {
         let mut writer = self.lock_writer();
         if writer.has_pending_writes {
             writer.send_command_and_wait(verb, Command::Flush)?;
@@ -78,7 +78,11 @@ impl BackgroundWrittenFile {
 }
 
 impl WriterThreadHandle {
-    fn send_command(&mut self, verb: &'static str, task: Command) -> Result<(), DiskError> {
+    fn send_command(
+        &mut self,
+        verb: impl Into<DiskVerb> + Copy,
+        task: Command,
+    ) -> Result<(), DiskError> {
         match self.command_sender.as_ref().map(|tasks| tasks.send(task)) {
             Some(Ok(())) => Ok(()),
             _ => Err(self.join_and_take_error(verb)),
@@ -87,7 +91,7 @@ impl WriterThreadHandle {
 
     fn send_command_and_wait(
         &mut self,
-        verb: &'static str,
+        verb: impl Into<DiskVerb> + Copy,
         task: impl FnOnce(Sender<()>) -> Command,
     ) -> Result<(), DiskError> {
         let (answer, answered) = channel();
@@ -96,7 +100,7 @@ impl WriterThreadHandle {
     }
 
     /// The error that has ended the thread.
-    fn join_and_take_error(&mut self, verb: &'static str) -> DiskError {
+    fn join_and_take_error(&mut self, verb: impl Into<DiskVerb> + Copy) -> DiskError {
         self.command_sender = None;
         // Later reads must come here again, to get an error.
         self.has_pending_writes = true;
@@ -172,7 +176,7 @@ impl DiskFile for BackgroundWrittenFile {
 
     fn sync(&self) -> Result<(), DiskError> {
         let mut writer = self.lock_writer();
-        writer.send_command_and_wait(SYNC_FILE_VERB, Command::Sync)?;
+        writer.send_command_and_wait(DiskVerb::SyncFile, Command::Sync)?;
         writer.has_pending_writes = false;
         Ok(())
     }

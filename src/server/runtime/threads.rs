@@ -523,7 +523,7 @@ mod tests {
 
     fn no_space() -> DiskError {
         let source = io::Error::from(io::ErrorKind::StorageFull);
-        DiskError::Io { verb: "append to", name: "the Raft log".into(), source }
+        DiskError::Io { verb: "append to".into(), name: "the Raft log".into(), source }
     }
 
     /// A log without space for entries.

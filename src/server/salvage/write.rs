@@ -51,7 +51,7 @@ impl SalvagedFileContent {
         let shape = OffsetMapLayout::new(out.end_offset(), self.greatest_oid())
             .filter(|shape| shape.slots <= MAP_SLOTS_MAX);
         let shape = shape.ok_or_else(|| DiskError::Io {
-            verb: "write",
+            verb: "write".into(),
             name: out.file.name().to_owned(),
             source: std::io::Error::other("an oid is too large for an offset map"),
         })?;

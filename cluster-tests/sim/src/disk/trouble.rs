@@ -7,7 +7,7 @@
 
 use std::io;
 
-use packmaster_core::storage::DiskError;
+use packmaster_core::storage::{DiskError, DiskVerb};
 
 use super::capacity::Capacity;
 use super::{DiskState, SECTOR, apply_name};
@@ -281,12 +281,12 @@ impl DiskState {
     }
 }
 
-pub(super) fn failed(verb: &'static str, name: &str) -> DiskError {
+pub(super) fn failed(verb: impl Into<DiskVerb> + Copy, name: &str) -> DiskError {
     let source = io::Error::other("input/output error (simulated)");
-    DiskError::Io { verb, name: name.to_owned(), source }
+    DiskError::Io { verb: verb.into(), name: name.to_owned(), source }
 }
 
-pub(super) fn no_space(verb: &'static str, name: &str) -> DiskError {
+pub(super) fn no_space(verb: impl Into<DiskVerb> + Copy, name: &str) -> DiskError {
     let source = io::Error::new(io::ErrorKind::StorageFull, "no space left (simulated)");
-    DiskError::Io { verb, name: name.to_owned(), source }
+    DiskError::Io { verb: verb.into(), name: name.to_owned(), source }
 }

@@ -186,7 +186,7 @@ impl World {
             self.ledger.raft_log_lost(node);
         }
         let result = result.map_err(|error| {
-            let (verb, name) = ("append to", "the Raft log".to_string());
+            let (verb, name) = ("append to".into(), "the Raft log".to_string());
             DiskError::Io { verb, name, source: std::io::Error::other(error.to_string()) }
         });
         self.put(node, Input::RaftLooked { result });
@@ -269,7 +269,7 @@ impl World {
     pub(super) fn raft_done(&mut self, node: usize, number: u64, failed: Option<String>) {
         self.process(node).raft_busy = false;
         let result = failed.map_or(Ok(()), |why| {
-            let (verb, name) = ("append to", "the Raft log".to_string());
+            let (verb, name) = ("append to".into(), "the Raft log".to_string());
             Err(DiskError::Io { verb, name, source: std::io::Error::other(why) })
         });
         self.put(node, Input::RaftDone { number, result });

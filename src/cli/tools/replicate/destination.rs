@@ -30,7 +30,7 @@ impl DiskLayer for BoundDisk {
     fn before(&self, _: DirectoryOperation<'_>) -> Result<(), DiskError> {
         let name = "the replica's directory";
         self.binding.check().map_err(|source| DiskError::Io {
-            verb: "use",
+            verb: "use".into(),
             name: name.into(),
             source,
         })

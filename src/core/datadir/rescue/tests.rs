@@ -23,7 +23,7 @@ impl DiskLayer for KilledDisk {
         if call != DirectoryOperation::Read {
             let mut left = self.left.lock().unwrap();
             *left = left.checked_sub(1).ok_or_else(|| DiskError::Io {
-                verb: "change",
+                verb: "change".into(),
                 name: "a killed process".into(),
                 source: std::io::Error::other("killed"),
             })?;

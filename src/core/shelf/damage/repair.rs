@@ -431,7 +431,7 @@ fn back_up_and_write_patches(
             _ => {
                 let why = std::io::Error::other("the written bytes cannot be read back");
                 let name = name.to_owned();
-                return Err(DiskError::Io { verb: "repair", name, source: why }.into());
+                return Err(DiskError::Io { verb: "repair".into(), name, source: why }.into());
             }
         }
         kept.push(keep_as);

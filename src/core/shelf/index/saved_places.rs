@@ -103,7 +103,11 @@ impl SavedRecordOffsets {
 
 /// An error about the index file, which does not make the data file suspect.
 fn index_read_error(why: &dyn std::fmt::Display) -> DiskError {
-    DiskError::Io { verb: "read", name: INDEX.into(), source: io::Error::other(why.to_string()) }
+    DiskError::Io {
+        verb: "read".into(),
+        name: INDEX.into(),
+        source: io::Error::other(why.to_string()),
+    }
 }
 
 /// Whether the error is that of an unreadable page. The same offsets can be found again in the data file.

@@ -296,7 +296,7 @@ impl FileLayer for OddFile {
         }
         self.file.write_at(offset, &data[..data.len() / 2])?;
         let source = std::io::Error::other("no room");
-        Err(DiskError::Io { verb: "write", name: self.file.name().to_owned(), source })
+        Err(DiskError::Io { verb: "write".into(), name: self.file.name().to_owned(), source })
     }
 }
 

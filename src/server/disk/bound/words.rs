@@ -6,7 +6,7 @@ use std::{fs, io};
 
 use packmaster_core::datadir::identity;
 use packmaster_core::storage::DiskError;
-use packmaster_core::storage::file_check::{DISPLACED_NAMELESS_VERB, DISPLACED_VERB};
+use packmaster_core::storage::DiskVerb;
 
 use super::BoundDirectory;
 use super::place::{Inode, is_removed};
@@ -67,7 +67,7 @@ impl Displacement {
             whereabouts(bound, file),
             bound.named_path.display()
         );
-        self.error(DISPLACED_VERB, bound, &advice)
+        self.error(DiskVerb::LeaveDirectory, bound, &advice)
     }
 
     pub(super) fn error_for_nameless_file(&self, bound: &BoundDirectory) -> DiskError {
@@ -77,12 +77,17 @@ impl Displacement {
             Displacement::Failed(_) => "Fix that",
         };
         let advice = format!("{remedy}: this node then puts its files back, and continues");
-        self.error(DISPLACED_NAMELESS_VERB, bound, &advice)
+        self.error(DiskVerb::WaitForDirectory, bound, &advice)
     }
 
-    fn error(&self, verb: &'static str, bound: &BoundDirectory, advice: &str) -> DiskError {
+    fn error(
+        &self,
+        verb: impl Into<DiskVerb> + Copy,
+        bound: &BoundDirectory,
+        advice: &str,
+    ) -> DiskError {
         let source = io::Error::other(format!("{}. {advice}", self.text(bound)));
-        DiskError::Io { verb, name: bound.named_path.display().to_string(), source }
+        DiskError::Io { verb: verb.into(), name: bound.named_path.display().to_string(), source }
     }
 }
 

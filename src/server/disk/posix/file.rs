@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, Weak};
 
-use packmaster_core::storage::{DiskError, DiskFile, SYNC_FILE_VERB};
+use packmaster_core::storage::{DiskError, DiskFile, DiskVerb};
 use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
 use rustix::io::{Errno, ReadWriteFlags};
 
@@ -101,7 +101,7 @@ impl PosixFile {
         self.holds_blocks.then_some(&self.open_file.held_blocks)
     }
 
-    fn check_no_failed_sync(&self, verb: &'static str) -> Result<(), DiskError> {
+    fn check_no_failed_sync(&self, verb: impl Into<DiskVerb> + Copy) -> Result<(), DiskError> {
         if self.open_file.has_sync_failed.load(Ordering::Acquire) {
             let why = io::Error::other("an earlier sync of this file failed");
             return Err(to_disk_error(verb, &self.path)(why));
@@ -235,13 +235,13 @@ impl DiskFile for PosixFile {
     }
 
     fn sync(&self) -> Result<(), DiskError> {
-        self.check_no_failed_sync(SYNC_FILE_VERB)?;
+        self.check_no_failed_sync(DiskVerb::SyncFile)?;
         let began = std::time::Instant::now();
         let synced = self.open_file.file().sync_data();
         SYNC_OBSERVER.get().inspect(|observe| observe(&self.name, began.elapsed()));
         synced.map_err(|error| {
             self.open_file.has_sync_failed.store(true, Ordering::Release);
-            to_disk_error(SYNC_FILE_VERB, &self.path)(error)
+            to_disk_error(DiskVerb::SyncFile, &self.path)(error)
         })
     }
 }

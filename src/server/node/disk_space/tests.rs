@@ -64,8 +64,11 @@ fn the_start_waits_for_the_recorded_space() {
     let disk = PosixDisk::new(dir.path());
     disk_space::create_or_clear_record(&disk).unwrap();
     let full = std::io::ErrorKind::StorageFull.into();
-    let error =
-        packmaster_core::storage::DiskError::Io { verb: "write", name: "g".into(), source: full };
+    let error = packmaster_core::storage::DiskError::Io {
+        verb: "write".into(),
+        name: "g".into(),
+        source: full,
+    };
     disk_space::note_if_full(&disk, error, 1 << 60);
     drop(disk);
     // The call never returns, as expected, so it runs in another thread.
@@ -96,7 +99,7 @@ fn an_older_file_stays_until_the_directory_is_synced() {
 
         fn on_sync_dir(&self) -> Result<(), DiskError> {
             Err(DiskError::Io {
-                verb: "sync",
+                verb: packmaster_core::storage::DiskVerb::SyncFile,
                 name: ".".into(),
                 source: std::io::ErrorKind::Other.into(),
             })

@@ -26,8 +26,8 @@ use crate::pack::{
     RestoreBuildParams,
 };
 use crate::shelf::{Shelf, ShelfError};
-use crate::storage::DiskError;
 use crate::storage::task::{DiskTask, displaced_name, upload_name};
+use crate::storage::{DiskError, DiskVerb};
 use crate::types::{Chain, Generation, Seq};
 
 #[derive(Serialize, Deserialize)]
@@ -276,12 +276,12 @@ pub enum BaseDefect {
 
 impl BaseDefect {
     /// The failed operation on the new file, if that is the cause of the defect. The node's other files are then fine.
-    pub fn output_file_error(&self) -> Option<(&str, &std::io::Error)> {
+    pub fn output_file_error(&self) -> Option<(DiskVerb, &std::io::Error)> {
         match self {
             BaseDefect::Job(
                 JobError::Disk(DiskError::Io { verb, name, source })
                 | JobError::Shelf(ShelfError::Io(DiskError::Io { verb, name, source })),
-            ) if is_output_file(name) => Some((verb, source)),
+            ) if is_output_file(name) => Some((*verb, source)),
             _ => None,
         }
     }

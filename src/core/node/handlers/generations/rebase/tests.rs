@@ -51,7 +51,7 @@ impl FileLayer for FlakyFile {
     fn on_read(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
         if self.fails.load(Ordering::Relaxed) {
             Err(DiskError::Io {
-                verb: "read",
+                verb: "read".into(),
                 name: self.name().into(),
                 source: std::io::Error::other("this disk is flaky"),
             })

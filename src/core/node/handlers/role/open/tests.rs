@@ -79,7 +79,7 @@ fn a_node_that_stops_for_lack_of_disk_space_tells_the_others_first() {
         "and then it ends"
     );
     let source = std::io::Error::other("broken");
-    let other = DiskError::Io { verb: "write", name: "g".into(), source };
+    let other = DiskError::Io { verb: "write".into(), name: "g".into(), source };
     assert!(matches!(stops(other)[..], [Action::Exit { cause: ExitCause::Failed, .. }]));
 }
 
