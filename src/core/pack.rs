@@ -98,9 +98,9 @@ pub enum Job {
         paced: bool,
     },
     /// Checks bytes against agreed hashes.
-    Judge(Box<BlockVerifier>),
+    VerifyBlocks(Box<BlockVerifier>),
     /// One part of the reconstruction of a damaged file from other damaged copies.
-    Restore(Box<reconstruct::ReconstructJob>),
+    Reconstruct(Box<reconstruct::ReconstructJob>),
     /// Saves the index of a file that is in use.
     Index(Box<IndexWriter>),
 }
@@ -142,10 +142,10 @@ pub enum JobOutcome {
     Read(Bytes),
     /// The result of [`Job::Verify`].
     Verified(VerifySummary),
-    /// The result of [`Job::Judge`].
-    Judged(BlockVerdict),
-    /// The result of [`Job::Restore`].
-    Restore(reconstruct::ReconstructOutcome),
+    /// The result of [`Job::VerifyBlocks`].
+    BlocksVerified(BlockVerdict),
+    /// The result of [`Job::Reconstruct`].
+    Reconstructed(reconstruct::ReconstructOutcome),
     /// The result of [`Job::Index`].
     Indexed(Box<NewlySavedIndex>),
 }
@@ -283,13 +283,13 @@ impl Job {
                 Some(verified) => JobStepResult::Done(JobOutcome::Verified(verified)),
                 None => JobStepResult::More { permille: verify.permille() },
             }),
-            Job::Judge(judge) => judge.step(disk),
+            Job::VerifyBlocks(verifier) => verifier.step(disk),
             Job::Index(indexing) => Ok(match indexing.step(disk, STEP_BYTES)? {
                 Some(saved) => JobStepResult::Done(JobOutcome::Indexed(Box::new(saved))),
                 None => JobStepResult::More { permille: indexing.permille() },
             }),
-            Job::Restore(work) => Ok(match work.step(disk)? {
-                Some(done) => JobStepResult::Done(JobOutcome::Restore(done)),
+            Job::Reconstruct(work) => Ok(match work.step(disk)? {
+                Some(done) => JobStepResult::Done(JobOutcome::Reconstructed(done)),
                 None => JobStepResult::More { permille: 0 },
             }),
         }
@@ -323,7 +323,7 @@ impl Job {
             Job::Build(build) => build.bytes_read_and_written(),
             Job::Opening(loader) => loader.bytes_read(),
             Job::Verify { verify, .. } => verify.moved(),
-            Job::Judge(judge) => judge.bytes_read(),
+            Job::VerifyBlocks(verifier) => verifier.bytes_read(),
             Job::Index(indexing) => indexing.moved(),
             _ => 0,
         }

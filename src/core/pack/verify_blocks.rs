@@ -337,7 +337,7 @@ impl BlockVerifier {
                 }
             }
         }
-        JobStepResult::Done(JobOutcome::Judged(verdict))
+        JobStepResult::Done(JobOutcome::BlocksVerified(verdict))
     }
 }
 

@@ -46,22 +46,22 @@ impl Sessions {
     /// Called after a transaction that changed `changed` objects. If the shared log is full, some sessions copy their
     /// unread part of the log, so that it can be trimmed.
     fn advance_change_log_trim(&mut self, changed: usize) {
-        let (turns, after) =
+        let (session_count, after) =
             self.change_log.take_due_trim_work(changed, self.open_connection_count);
-        if turns == 0 {
+        if session_count == 0 {
             return;
         }
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         let rest = self.sessions.range_mut((from, Bound::Unbounded));
         let mut live = rest.filter(|(_, session)| !session.is_closed);
-        for _ in 0..turns {
+        for _ in 0..session_count {
             let Some((conn, session)) = live.next() else { return self.change_log.end_trim_pass() };
             self.change_log.advance_session_cursor(*conn, &mut session.invalid);
             // A commit in progress may store objects that are not in `read_set` yet.
-            let takes_part = session.stage.is_waiting() || session.commit_base_seq.is_some();
+            let is_busy = session.stage.is_waiting() || session.commit_base_seq.is_some();
             let Session { invalid, read_set, .. } = session;
             let bytes_max = IDLE_INVALID_SET_BYTES_MAX;
-            self.change_log.shrink_idle_invalidations(invalid, takes_part, read_set, bytes_max);
+            self.change_log.shrink_idle_invalidations(invalid, is_busy, read_set, bytes_max);
         }
     }
 

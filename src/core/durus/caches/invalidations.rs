@@ -168,16 +168,16 @@ impl ChangeLog {
         self.trim_pass = Some(round);
     }
 
-    /// To be called after `advance_session_cursor`. If the session is idle (`takes_part` is false, and it has loaded
+    /// To be called after `advance_session_cursor`. If the session is idle (`is_busy` is false, and it has loaded
     /// nothing since the last round), it keeps only what its client has `touched`, once its set exceeds `bytes_max`.
     pub fn shrink_idle_invalidations(
         &mut self,
         invalid: &mut SessionInvalidations,
-        takes_part: bool,
+        is_busy: bool,
         touched: &RoaringTreemap,
         bytes_max: u64,
     ) {
-        let is_idle = !invalid.has_loaded_recently && !takes_part;
+        let is_idle = !invalid.has_loaded_recently && !is_busy;
         invalid.has_loaded_recently = false;
         invalid.memory_bytes = invalid.invalid_oids.serialized_size() as u64;
         if is_idle && invalid.memory_bytes > bytes_max {

@@ -130,7 +130,7 @@ impl ReconstructionAttempt {
 }
 
 fn start_job(work: ReconstructJob, cx: &mut Context) -> u64 {
-    jobs::start_job(JobPurpose::Reconstruct, Job::Restore(Box::new(work)), cx)
+    jobs::start_job(JobPurpose::Reconstruct, Job::Reconstruct(Box::new(work)), cx)
 }
 
 /// The running processes of the other nodes that keep the data.
@@ -349,12 +349,12 @@ impl FileReconstructor {
         let own = self.attempt.as_mut().filter(|attempt| attempt.running_job() == Some(job));
         let Some(attempt) = own else { return self.send_compare_reply(job, result, cx) };
         match result {
-            Ok(JobOutcome::Restore(Sums(sums))) => attempt.send_compare_request(sums, 0, cx),
-            Ok(JobOutcome::Restore(Merged(merged))) => match merged {
+            Ok(JobOutcome::Reconstructed(Sums(sums))) => attempt.send_compare_request(sums, 0, cx),
+            Ok(JobOutcome::Reconstructed(Merged(merged))) => match merged {
                 MergeOutcome::Whole(restored) => self.on_merge_succeeded(restored, cx),
                 MergeOutcome::Lacks(offset) => self.on_unrecoverable_offset(offset, cx),
             },
-            Ok(JobOutcome::Restore(Saved(true))) => cx.exit_and_restart(
+            Ok(JobOutcome::Reconstructed(Saved(true))) => cx.exit_and_restart(
                 "its damaged file has been reconstructed, and is used from the next start",
             ),
             Ok(_) => self.fail_attempt(cx),

@@ -25,8 +25,8 @@ fn proof(shelf: &Shelf, from: u64, to: u64) -> HashCheckPlan {
 }
 
 fn judged(disk: &ShadowCheckedDisk, judge: BlockVerifier) -> BlockVerdict {
-    match Job::Judge(Box::new(judge)).run(disk) {
-        Ok(JobOutcome::Judged(judged)) => judged,
+    match Job::VerifyBlocks(Box::new(judge)).run(disk) {
+        Ok(JobOutcome::BlocksVerified(judged)) => judged,
         Ok(_) => panic!("not the result of a check"),
         Err(error) => panic!("{error}"),
     }

@@ -70,7 +70,7 @@ pub struct CatchUpMeter {
     /// The newest goal in the node's own generation, and when it was seen. None: more than `UNSEEN_MS_MAX` ago.
     last_goal: Option<Goal>,
     goal_seen_at: Option<Now>,
-    standing: Standing,
+    currency: Currency,
     /// Committed transactions that the node lacks, oldest first, and since when. None: from before it saw the master.
     missing: VecDeque<(u64, Option<Now>)>,
     /// While it lacks any: the moments at which it has advanced, oldest first.
@@ -85,7 +85,7 @@ pub struct CatchUpMeter {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-enum Standing {
+enum Currency {
     /// It has not been current since it began to see the master's file.
     #[default]
     Unproved,
@@ -107,19 +107,19 @@ impl CatchUpMeter {
     /// The result of the last observation.
     pub fn report(&self) -> CatchUpReport {
         let report = CatchUpReport { is_behind: true, ..self.backlog.unwrap_or_default() };
-        match self.standing {
-            Standing::Current => {
+        match self.currency {
+            Currency::Current => {
                 // A slow link or disk stays below PACE_BYTES_MIN. So while the gap shrinks, the measured time counts.
                 let shrinks = report.own_bytes_per_s > report.clients_bytes_per_s
                     && !mutant!(SmallGapNeedsNoTime);
                 let measured_ms = if shrinks { report.needs_ms } else { 0 };
                 CatchUpReport { needs_ms: self.pace_ms.max(measured_ms), ..Default::default() }
             }
-            Standing::BehindSince(since) => {
+            Currency::BehindSince(since) => {
                 let has_lasted = self.observed_at.since_ms(since) >= READY_GRACE_MS;
                 CatchUpReport { is_lasting: has_lasted || mutant!(BriefLagUnready), ..report }
             }
-            Standing::Unproved => CatchUpReport { is_lasting: true, ..report },
+            Currency::Unproved => CatchUpReport { is_lasting: true, ..report },
         }
     }
 
@@ -135,7 +135,7 @@ impl CatchUpMeter {
         now: Now,
     ) {
         if self.goal_seen_at.take_if(|at| now.since_ms(*at) > UNSEEN_MS_MAX).is_some() {
-            (self.standing, self.backlog) = (Standing::Unproved, None);
+            (self.currency, self.backlog) = (Currency::Unproved, None);
         }
         let Some(position) = &beat.position else { return };
         let Some(durable) = &position.tip else { return };
@@ -170,9 +170,9 @@ impl CatchUpMeter {
         (self.observed_at, self.pace_ms) = (now, self.pace.needs_ms(gap_bytes));
         let writing = disk.filter(|_| waits_for_disk);
         self.backlog = self.measure_backlog(goal, writing.map(|disk| disk.step_bytes), now);
-        let standing = self.next_standing(self.backlog.as_ref(), gap_bytes, now);
-        if seen.is_some() || standing != Standing::Current {
-            self.standing = standing;
+        let currency = self.next_standing(self.backlog.as_ref(), gap_bytes, now);
+        if seen.is_some() || currency != Currency::Current {
+            self.currency = currency;
         }
     }
 
@@ -267,24 +267,24 @@ impl CatchUpMeter {
         backlog: Option<&CatchUpReport>,
         unstored_bytes: u64,
         now: Now,
-    ) -> Standing {
+    ) -> Currency {
         let Some(&CatchUpReport { needs_ms, own_bytes_per_s, .. }) = backlog else {
-            return Standing::Current;
+            return Currency::Current;
         };
         // The pieces that have arrived still need the disk, which may be slower than the link.
         let disk_bytes_per_s =
             if mutant!(PiecesProveDisk) { own_bytes_per_s } else { self.disk_bytes_per_s() };
         let is_stored_soon = unstored_bytes <= scaled(disk_bytes_per_s, CURRENT_AGAIN_MS_MAX, 1000);
-        match self.standing {
-            Standing::Current
+        match self.currency {
+            Currency::Current
                 if needs_ms > CURRENT_MS_MAX && self.delay_ms(now) >= BEHIND_FROM_MS =>
             {
-                Standing::BehindSince(now)
+                Currency::BehindSince(now)
             }
             _ if (1..=CURRENT_AGAIN_MS_MAX).contains(&needs_ms) && is_stored_soon => {
-                Standing::Current
+                Currency::Current
             }
-            standing => standing,
+            currency => currency,
         }
     }
 }

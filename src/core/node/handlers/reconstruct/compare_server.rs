@@ -76,7 +76,7 @@ impl FileReconstructor {
         let Some((&to, &ComparisonJob { request_id: id, .. })) = asker else { return };
         self.compare_server.jobs.remove(&to);
         let mut reply = pb::CompareReply { id, ..Default::default() };
-        if let Ok(JobOutcome::Restore(ReconstructOutcome::Compared(found))) = result {
+        if let Ok(JobOutcome::Reconstructed(ReconstructOutcome::Compared(found))) = result {
             let block = |(offset, data)| pb::DifferingBlock { offset, data };
             reply.upto = found.upto;
             reply.blocks = found.blocks.into_iter().map(block).collect();

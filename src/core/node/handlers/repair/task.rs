@@ -211,7 +211,8 @@ impl BlockRepair {
         case.fetched_blocks.clone_from(&patches);
         let verifier =
             BlockVerifier::of_theirs(case.file_name.clone(), case.hash_check_plan.clone(), patches);
-        let verify_job = jobs::start_job(JobPurpose::Repair, Job::Judge(Box::new(verifier)), cx);
+        let verify_job =
+            jobs::start_job(JobPurpose::Repair, Job::VerifyBlocks(Box::new(verifier)), cx);
         case.stage = RepairStage::Theirs { verify_job, from };
     }
 
@@ -343,7 +344,8 @@ impl BlockRepair {
         let plan = case.hash_check_plan.clone();
         let lengths = case.block_lengths.clone();
         let verifier = BlockVerifier::of_ours(case.file_name.clone(), plan, lengths);
-        let verify_job = jobs::start_job(JobPurpose::Repair, Job::Judge(Box::new(verifier)), cx);
+        let verify_job =
+            jobs::start_job(JobPurpose::Repair, Job::VerifyBlocks(Box::new(verifier)), cx);
         case.stage = RepairStage::Ours { verify_job };
     }
 
@@ -352,7 +354,7 @@ impl BlockRepair {
             return; // its task has ended
         }
         let verdict = match result {
-            Ok(JobOutcome::Judged(verdict)) => verdict,
+            Ok(JobOutcome::BlocksVerified(verdict)) => verdict,
             Ok(_) => {
                 return self
                     .postpone_task(RepairBlocker::Here("the check had another result".into()), cx);

@@ -120,8 +120,8 @@ impl LocalFile {
         self.old_shelves.remove(&generation)
     }
 
-    pub fn close_old_shelves_if(&mut self, is_wanted: impl Fn(&str) -> bool) {
-        self.old_shelves.retain(|_, shelf| !is_wanted(shelf.name()));
+    pub fn close_old_shelves_if(&mut self, should_close: impl Fn(&str) -> bool) {
+        self.old_shelves.retain(|_, shelf| !should_close(shelf.name()));
     }
 }
 
@@ -153,7 +153,7 @@ pub fn servable_file_with_base<'a>(
     if cx.voter.quarantine().is_some() || cx.voter.unrecovered_loss().is_some() {
         return None;
     }
-    let is_wanted = |shelf: &&Shelf| {
+    let should_close = |shelf: &&Shelf| {
         shelf.generation().0 == generation && shelf.base_hash().0[..] == *base_hash
     };
     // Nodes that do not have the state of a restore fetch its base before the election.
@@ -163,7 +163,7 @@ pub fn servable_file_with_base<'a>(
         .as_ref()
         .and_then(NextGenerationFile::shelf)
         .filter(|next| next.is_restored());
-    [&cx.file.shelf].into_iter().chain(cx.file.old_shelves.values()).chain(next).find(is_wanted)
+    [&cx.file.shelf].into_iter().chain(cx.file.old_shelves.values()).chain(next).find(should_close)
 }
 
 /// Marks as suspect the blocks in which this node's own list of a base differs from the agreed list, which has just
