@@ -22,7 +22,6 @@ pub mod testing;
 pub mod view;
 
 use packmaster_proto::admin::{AdminReply, Outcome};
-use packmaster_proto::control::ControlState;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
@@ -37,7 +36,12 @@ pub(crate) fn reply_with_status(id: u64, status: model::Status) -> AdminReply {
 }
 
 /// The answer to `history`, with its JSON; a refusal if decision `number` is no longer kept.
-pub fn history_reply(id: u64, cluster: &str, state: &ControlState, number: u64) -> AdminReply {
+pub fn history_reply(
+    id: u64,
+    cluster: &str,
+    state: &crate::control::State,
+    number: u64,
+) -> AdminReply {
     match listings::history::history(cluster, state, number) {
         Ok(history) => {
             let json = serde_json::to_vec(&history).expect("a history is always representable");

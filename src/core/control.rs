@@ -70,6 +70,7 @@ mod state;
 pub use apply::{AUTOMATIC, command};
 pub(crate) use apply::{ApplyOutcome, COMMAND_FORMAT, EPOCH_MAX};
 pub use codec::StateError;
+pub(crate) use codec::decode_fields;
 pub use decision_kind::DecisionKind;
 pub use levels::{COMMAND_LEVEL, INSTALL_NEWER};
 pub(crate) use levels::{LOW_SPACE_LEVEL, RECOVER_FENCE_COMMAND_LEVEL};
@@ -86,7 +87,7 @@ pub use settings::{
     ARCHIVE, ARCHIVE_RECIPIENT, ARCHIVE_URL, PACK_ON_LOW_SPACE, Settings, check as check_setting,
 };
 pub(crate) use state::{
-    BuiltBase, HistoryEntry, LastPackEnd, Pack, PackMarkResult, PendingElection,
+    BuiltBase, HistoryEntry, LastPackEnd, LostTail, Pack, PackMarkResult, PendingElection,
 };
 pub use state::{
     ElectionPhase, GenerationRecord, Mastership, Member, MemberConfig, Reason, Role, State,

@@ -2,7 +2,7 @@
 //!
 //! `cluster-tests/tests/processes/operation/advice.rs` runs the printed commands in the state in which they are given.
 
-use packmaster_proto::control::{Member, Process};
+use packmaster_proto::control::{self as pb, Process};
 
 use super::model::{NodePackProgress, Status, Verdict};
 use super::view::ClusterView;
@@ -161,7 +161,7 @@ impl Advice {
 
 /// All advice for the cluster, the most urgent first.
 pub fn advice(view: &ClusterView, status: &Status) -> Vec<Advice> {
-    let nodes = view.state.members.iter().zip(&status.nodes);
+    let nodes = view.state.members().zip(&status.nodes);
     let mut all_advice: Vec<Advice> =
         nodes.filter_map(|(member, node)| most_urgent_node_advice(view, member, node)).collect();
     // A node that comes back may make these needless, or safer.
@@ -200,14 +200,14 @@ pub fn advice(view: &ClusterView, status: &Status) -> Vec<Advice> {
     }
     authority::add_own_ca_advice(view, status, &mut all_advice);
     all_advice.extend(advise_higher_priority_master(view, status));
-    let may_be_added = |newcomer: &&Member| {
-        !view.state.members.iter().any(|member| member.peer.eq_ignore_ascii_case(&newcomer.peer))
+    let may_be_added = |newcomer: &&pb::Member| {
+        !view.state.members().any(|member| member.peer.eq_ignore_ascii_case(&newcomer.peer))
             && !was_removed(view, &newcomer.name)
             && !lost::is_copy_of_grown_cluster(view)
             && !view.has_outdated_members()
     };
     for newcomer in view.newcomers.iter().filter(may_be_added) {
-        let Member { name, peer, .. } = newcomer.clone();
+        let pb::Member { name, peer, .. } = newcomer.clone();
         all_advice.push(Advice::AddMember { name, peer });
     }
     if super::status::exclusion::of_answering_node(view).is_some() {
@@ -218,8 +218,8 @@ pub fn advice(view: &ClusterView, status: &Status) -> Vec<Advice> {
 
 /// Whether this member was removed. Started with an empty directory, it asks to join; its own log says how to add it.
 fn was_removed(view: &ClusterView, name: &str) -> bool {
-    view.state.history.iter().any(|decision| {
-        DecisionKind::of(&decision.what) == DecisionKind::MemberLeaves
+    view.state.history().any(|decision| {
+        decision.kind() == DecisionKind::MemberLeaves
             && super::model::sentences::parse_leaving_member_name(&decision.why) == name
     })
 }
@@ -230,7 +230,7 @@ fn advise_higher_priority_master(view: &ClusterView, status: &Status) -> Option<
     let is_current = |id: u64| view.catch_up(NodeId(id)).is_current();
     let ready = status.nodes.iter().filter(|node| node.eligible && is_current(node.id));
     let best = ready.max_by_key(|node| node.priority)?;
-    let is_better = best.priority > master.priority && view.state.pack.is_none();
+    let is_better = best.priority > master.priority && view.state.pack().is_none();
     is_better.then(|| Advice::PromoteBetter { name: best.name.clone(), priority: best.priority })
 }
 

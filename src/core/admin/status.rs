@@ -16,8 +16,8 @@ pub(super) mod safety;
 pub(super) mod summary;
 
 use packmaster_proto::control::{
-    Beat, DamageContent, FilesReport, GenerationRecord, Member, PackState, QuarantineCause,
-    RebaseMethod, RebaseProgress, Rebases, Rot, Scrubbing,
+    Beat, DamageContent, FilesReport, QuarantineCause, RebaseMethod, RebaseProgress, Rebases, Rot,
+    Scrubbing,
 };
 
 pub(crate) use self::exclusion::is_shut_out;
@@ -35,7 +35,7 @@ use super::model::{
 };
 use super::view::ClusterView;
 use super::{advice, non_empty, problems, rfc3339, to_hex};
-use crate::control::Role;
+use crate::control::{ElectionPhase, GenerationRecord, Member, Pack, Role};
 use crate::policy::catch_up::CatchUp;
 use crate::policy::disk_space;
 use crate::policy::eligible::undrained;
@@ -59,7 +59,7 @@ pub fn status(view: &ClusterView) -> Status {
 pub(crate) fn status_with_configured_members(view: &ClusterView) -> Status {
     let state = &view.state;
     let link_names = |ends: [NodeId; 2]| ends.map(|id| view.name(id));
-    let restore = state.restores.as_ref().and_then(|restores| restores.running.as_ref());
+    let restore = state.restoring();
     let master_beat = view.serving_master().and_then(|master| view.fresh_beat(master));
     let mut status = Status {
         version: STATUS_JSON_VERSION,
@@ -67,29 +67,29 @@ pub(crate) fn status_with_configured_members(view: &ClusterView) -> Status {
         verdict: safety::health_verdict(view),
         summary: String::new(),
         survives_failures: safety::tolerable_failure_count(view),
-        epoch: state.epoch,
-        generation: state.generations.last().map(generation_status),
+        epoch: state.epoch().0,
+        generation: state.generation().map(generation_status),
         master: view.serving_master().map(|id| view.name(id)),
         raft_leader: view.raft_leader.map(|id| view.name(id)),
         durability: view.durability.clone(),
         durability_now: durability::durability_status(view),
-        paused: state.paused,
+        paused: state.paused(),
         maintenance: maintenance::maintenance_status(view),
-        pack: state.pack.as_ref().map(|pack| pack_status(view, pack)),
-        pack_again: non_empty(&state.pack_again),
+        pack: state.pack().map(|pack| pack_status(view, pack)),
+        pack_again: state.pack_again().map(|pack| pack.asked_by.clone()),
         promote: promote_status(view),
         if_master_died: safety::predict_failover(view),
         proxies: proxies::proxies_status(view),
         held_back: generations::files_kept_for_lagging_members(view),
-        nodes: state.members.iter().map(|member| node_status(view, member)).collect(),
+        nodes: state.members().map(|member| node_status(view, member)).collect(),
         next: Vec::new(),
         answered_by: view.name(view.own),
         readiness: readiness::readiness_inputs(view),
         phase: election_phase(view),
-        cluster_id: non_empty(&to_hex(state.rescues.last().unwrap_or(&state.origin))),
+        cluster_id: state.cluster_ids().last().map(|id| to_hex(id)),
         broken_links: view.broken_links().into_iter().map(link_names).collect(),
-        decisions: state.decisions,
-        command_level: state.command_level,
+        decisions: state.decision_count(),
+        command_level: state.command_level(),
         authority: authority::authority_status(view),
         backups: backups::backup_status(view),
         restoring: restore.and_then(|restore| Some(restore.source.as_ref()?.what.clone())),
@@ -125,25 +125,25 @@ fn promote_status(view: &ClusterView) -> Option<PromoteStatus> {
 }
 
 fn election_phase(view: &ClusterView) -> ElectionPhaseStatus {
-    match (&view.state.fencing, &view.state.mastership, view.state.opened) {
-        (Some(_), _, _) => ElectionPhaseStatus::Fencing,
-        (None, None, _) => ElectionPhaseStatus::None,
-        (None, Some(_), false) => ElectionPhaseStatus::Elected,
-        (None, Some(_), true) => ElectionPhaseStatus::Open,
+    match view.state.phase() {
+        ElectionPhase::None => ElectionPhaseStatus::None,
+        ElectionPhase::Fencing { .. } => ElectionPhaseStatus::Fencing,
+        ElectionPhase::Elected { opened: false } => ElectionPhaseStatus::Elected,
+        ElectionPhase::Elected { opened: true } => ElectionPhaseStatus::Open,
     }
 }
 
 fn generation_status(record: &GenerationRecord) -> GenerationStatus {
     GenerationStatus {
-        number: record.number,
-        base_hash: to_hex(&record.base_hash),
-        cut_seq: record.cut_seq,
+        number: record.number.0,
+        base_hash: to_hex(&record.base_hash.0),
+        cut_seq: record.cut_seq.0,
         since: rfc3339(record.since_wall_us),
     }
 }
 
 fn node_status(view: &ClusterView, member: &Member) -> NodeStatus {
-    let id = NodeId(member.id);
+    let id = member.id;
     let empty_beat = Beat::default();
     let beat = view.beat(id).unwrap_or(&empty_beat);
     let tip = reported_tip(beat);
@@ -170,7 +170,11 @@ fn node_status(view: &ClusterView, member: &Member) -> NodeStatus {
         tip_epoch: tip.epoch,
         durable_seq: tip.seq,
         committed_seq: beat.committed_seq,
-        lag: if view.is_witness(id) { Default::default() } else { compute_lag(view, id, beat) },
+        lag: if view.state.is_witness(id) {
+            Default::default()
+        } else {
+            compute_lag(view, id, beat)
+        },
         verified: verified_position(view, beat),
         scrub: beat.report().scrub.as_ref().map(scrub_status),
         eligible: fit.is_ok(),
@@ -204,11 +208,11 @@ fn node_status(view: &ClusterView, member: &Member) -> NodeStatus {
         disbelieved: anomalies_about_node(view, id),
         rot: beat.rot.as_deref().map_or_default(|found| corruption_status(view, found)),
         files: beat.report().files.as_ref().map_or_default(missing_files_status),
-        id: member.id,
-        disk_id: non_empty(&to_hex(&member.disk_uuid)),
-        raft_voter: view.raft_voters().contains(&id),
+        id: id.0,
+        disk_id: member.disk_uuid.map(|uuid| to_hex(&uuid)),
+        raft_voter: view.state.raft_voters().contains(&id),
         has_no_votes: beat.rejoins,
-        may_be_master: member.may_be_master && Role::of(member) == Some(Role::Voter),
+        may_be_master: member.may_be_master && member.role == Role::Voter,
         tip_time: rfc3339(beat.report().tip_wall_us),
         certificate: certificate::certificate(view, id),
         duplicate_address: view.duplicate_addresses.get(&id).cloned(),
@@ -291,15 +295,15 @@ fn corruption_status(view: &ClusterView, found: &Rot) -> CorruptionStatus {
 }
 
 fn differing_base_message(view: &ClusterView, member: &Member) -> Option<String> {
-    if let Some(odd) = view.state.odd_builds.iter().find(|odd| odd.node == member.id) {
+    if let Some((_, odd)) = view.state.outvoted_builds().find(|(node, _)| *node == member.id) {
         return Some(format!(
             "for generation {} it built base {}, but two other nodes built a different one: check or replace its disk \
              and memory",
             odd.generation,
-            to_hex(&odd.base_hash)
+            to_hex(&odd.base_hash.0)
         ));
     }
-    let discarded = view.beat(NodeId(member.id))?.report().discarded_base?;
+    let discarded = view.beat(member.id)?.report().discarded_base?;
     let generation = Generation(discarded.generation);
     Some(if discarded.is_disputed {
         format!(
@@ -383,25 +387,27 @@ fn rebase_method_name(method: RebaseMethod) -> &'static str {
 
 fn role_name(view: &ClusterView, member: &Member) -> String {
     let elected = view.mastership().is_some_and(|elect| elect.master == member.id);
-    let role = match Role::of(member) {
+    let role = match member.role {
         _ if elected => NodeRole::Master,
-        _ if view.state.leaving.contains(&member.id) => NodeRole::Leaving,
-        Some(Role::Learner) if is_data_or_raft_voter(view, member.id) => NodeRole::BecomingLearner,
-        Some(Role::Voter) if is_dropped_voter(view, NodeId(member.id)) => NodeRole::Dropped,
-        Some(Role::Voter) if !view.voters().contains(&NodeId(member.id)) => NodeRole::Joining,
-        Some(Role::Voter) => NodeRole::Slave,
-        _ => return member.role.clone(),
+        _ if view.state.is_leaving(member.id) => NodeRole::Leaving,
+        Role::Learner if is_data_or_raft_voter(view, member.id) => NodeRole::BecomingLearner,
+        Role::Voter if is_dropped_voter(view, member.id) => NodeRole::Dropped,
+        Role::Voter if !view.state.voters().contains(&member.id) => NodeRole::Joining,
+        Role::Voter => NodeRole::Slave,
+        _ => return member.role.name().to_owned(),
     };
     role.name().to_owned()
 }
 
 /// Whether this voter was dropped: the others continue without it, with the help of a witness.
 fn is_dropped_voter(view: &ClusterView, id: NodeId) -> bool {
-    view.may_drop_data_voters() && view.raft_voters().contains(&id) && !view.voters().contains(&id)
+    view.state.may_shrink()
+        && view.state.raft_voters().contains(&id)
+        && !view.state.voters().contains(&id)
 }
 
-fn is_data_or_raft_voter(view: &ClusterView, id: u64) -> bool {
-    view.voters().contains(&NodeId(id)) || view.state.raft_voters.contains(&id)
+fn is_data_or_raft_voter(view: &ClusterView, id: NodeId) -> bool {
+    view.state.voters().contains(&id) || view.state.raft_voters().contains(&id)
 }
 
 /// A node's most important state, for people. Long reasons are shortened; other fields and the advice are complete.
@@ -486,42 +492,47 @@ fn raft_role_name(view: &ClusterView, id: NodeId) -> &'static str {
     }
 }
 
-fn pack_status(view: &ClusterView, pack: &PackState) -> PackStatus {
+fn pack_status(view: &ClusterView, pack: &Pack) -> PackStatus {
     // The master normally builds last, so the switch begins when the master is ready.
-    let master = view.state.mastership.as_ref().map(|elect| elect.master);
+    let master = view.state.mastership().map(|elect| elect.master);
     let is_switching =
-        view.state.fencing.as_ref().is_some_and(|fence| fence.pack == pack.id && pack.id != 0);
+        view.state.pending_election().is_some_and(|fence| fence.switch_pack_id == pack.id);
     let ready = Vec::from_iter(pack.ready.iter().copied().filter(|id| is_ready(view, pack, *id)));
     let is_built = ready.len() >= view.majority() && master.is_some_and(|id| ready.contains(&id));
-    let phase = match pack.seal {
+    let phase = match pack.mark_result {
         None => "mark",
         Some(_) if is_switching || is_built => "switch",
         Some(_) => "build",
     };
-    let seal = pack.seal.as_ref();
+    let seal = pack.mark_result.as_ref();
     PackStatus {
-        generation: pack.generation,
+        generation: pack.generation.0,
         phase: phase.to_owned(),
         since: rfc3339(pack.started_wall_us),
         asked_by: pack.asked_by.clone(),
-        pack_seq: seal.map(|seal| seal.pack_seq),
-        cut_seq: seal.map(|seal| seal.cut_seq),
+        pack_seq: seal.map(|seal| seal.mark_start_seq.0),
+        cut_seq: seal.map(|seal| seal.cut_seq.0),
         dead_objects: seal.map(|seal| seal.dead_count),
-        base_hash: (!pack.base_hash.is_empty()).then(|| to_hex(&pack.base_hash)),
+        base_hash: pack.base_hash.map(|hash| to_hex(&hash.0)),
         base_bytes: (pack.base_len != 0).then_some(pack.base_len),
-        nodes: view.data_members().map(|member| node_pack_progress(view, pack, member)).collect(),
+        nodes: view
+            .state
+            .data_members()
+            .map(|member| node_pack_progress(view, pack, member))
+            .collect(),
     }
 }
 
-fn is_ready(view: &ClusterView, pack: &PackState, id: u64) -> bool {
-    let confirms = |beat| confirms_readiness(beat, pack.id, &pack.base_hash);
-    pack.ready.contains(&id) && view.fresh_beat(NodeId(id)).is_some_and(confirms)
+fn is_ready(view: &ClusterView, pack: &Pack, id: NodeId) -> bool {
+    let confirms =
+        |beat| pack.base_hash.is_some_and(|hash| confirms_readiness(beat, pack.id.0, &hash.0));
+    pack.ready.contains(&id) && view.fresh_beat(id).is_some_and(confirms)
 }
 
-fn node_pack_progress(view: &ClusterView, pack: &PackState, member: &Member) -> NodePackProgress {
-    let id = NodeId(member.id);
+fn node_pack_progress(view: &ClusterView, pack: &Pack, member: &Member) -> NodePackProgress {
+    let id = member.id;
     let beat = view.fresh_beat(id);
-    let report = beat.and_then(|beat| beat.pack.as_ref()).filter(|report| report.pack == pack.id);
+    let report = beat.and_then(|beat| beat.pack.as_ref()).filter(|report| report.pack == pack.id.0);
     let (phase, permille) = match report {
         _ if is_ready(view, pack, member.id) => ("ready", 1000),
         Some(progress) => (progress.phase.as_str(), progress.permille),

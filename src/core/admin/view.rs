@@ -4,19 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use packmaster_proto::control::proxy_trouble::Cause;
 use packmaster_proto::control::{
-    Beat, CertificateReport, ControlState, Disbelief, Elect, Imported, Member, NodeReport,
-    OddityKind,
+    self as pb, Beat, CertificateReport, Disbelief, Imported, NodeReport, OddityKind,
 };
 
 use super::model::NodeAnomalyStatus;
-use crate::control::Role;
+use crate::control::{Mastership, Member, State};
 use crate::policy::catch_up::CatchUp;
 use crate::policy::commit_space;
-use crate::policy::eligible::{AgreedFile, EligibilityFacts};
 use crate::policy::links::MemberConnectivity;
 use crate::policy::{eligible, patience, quorums};
 use crate::replication::quorum::Durability;
-use crate::types::{Chain, Generation, NodeId};
+use crate::types::NodeId;
 
 /// Everything that a status is made of: plain data, filled in by the core.
 #[derive(Clone, Debug, Default)]
@@ -28,7 +26,7 @@ pub struct ClusterView {
     /// `majority`, `all` or `local`.
     pub durability: String,
     /// The replicated state, as far as this node has applied it.
-    pub state: ControlState,
+    pub state: State,
     /// The newest heartbeat of each member that was ever received; this node's own has age 0.
     pub heard: BTreeMap<NodeId, LastBeat>,
     /// Members whose connections are closed and whose ports refuse new ones, so their processes are gone.
@@ -46,7 +44,7 @@ pub struct ClusterView {
     /// A member that has a Raft leader knows the answering node by a different disk.
     pub own_disk_is_strange: bool,
     /// Nodes that ask to join, as they describe themselves.
-    pub newcomers: Vec<Member>,
+    pub newcomers: Vec<pb::Member>,
     /// Members that have called the answering node, and that its outdated state does not have.
     pub later_members: Vec<Member>,
     /// Members that report that they have moved, with their new addresses. They wait for an administrator.
@@ -72,29 +70,9 @@ pub struct LastBeat {
     pub age_ms: u64,
 }
 
-fn node_ids(numbers: &[u64]) -> Vec<NodeId> {
-    numbers.iter().copied().map(NodeId).collect()
-}
-
 impl ClusterView {
     pub(super) fn durability(&self) -> Durability {
         Durability::from_name(&self.durability).unwrap_or(Durability::Majority)
-    }
-
-    pub(super) fn agreed_generation_and_base(&self) -> AgreedFile {
-        let current = self.state.generations.last()?;
-        Some((Generation(current.number), Chain::from_slice(&current.base_hash)))
-    }
-
-    pub(super) fn eligibility_facts(&self, member: &Member) -> EligibilityFacts {
-        let settled = &self.state.settled_voters;
-        EligibilityFacts {
-            role: Role::of(member).unwrap_or(Role::Learner),
-            is_current_data_voter: settled.is_empty() || settled.contains(&member.id),
-            may_be_master: member.may_be_master,
-            is_only_member: self.state.members.len() <= 1,
-            agreed_file: self.agreed_generation_and_base(),
-        }
     }
 
     /// For how long `by` has heard nothing from `of`, in milliseconds; None if `by` does not answer.
@@ -111,7 +89,7 @@ impl ClusterView {
 
     /// Pairs of members between which heartbeats pass, but data does not. The lower id is first.
     pub(super) fn stalled_links(&self) -> Vec<[NodeId; 2]> {
-        let ids = || self.state.members.iter().map(|member| NodeId(member.id));
+        let ids = || self.state.members().map(|member| member.id);
         let pairs = ids().flat_map(|one| ids().map(move |other| [one, other]));
         let connectivity = self.connectivity();
         pairs.filter(|&[one, other]| one < other && connectivity.is_stalled(one, other)).collect()
@@ -119,7 +97,7 @@ impl ClusterView {
 
     /// The elected master, if the link between it and this node is stalled.
     pub(super) fn stalled_from_master(&self, id: NodeId) -> Option<NodeId> {
-        let master = NodeId(self.mastership()?.master);
+        let master = self.mastership()?.master;
         (self.connectivity().is_stalled(master, id) && !mutant!(StalledStaysInStep))
             .then_some(master)
     }
@@ -128,7 +106,7 @@ impl ClusterView {
     pub(super) fn is_master_stalled(&self) -> bool {
         let is_local = self.durability() == Durability::Local;
         self.mastership().is_some_and(|elect| {
-            self.connectivity().blocks_master(NodeId(elect.master), &self.voters(), is_local)
+            self.connectivity().blocks_master(elect.master, &self.state.voters(), is_local)
         })
     }
 
@@ -140,15 +118,15 @@ impl ClusterView {
 
     /// How often elections have interrupted the pack that is in progress or about to start again.
     pub(super) fn pack_interruption_count(&self) -> usize {
-        let is_wanted = self.state.pack.is_some() || !self.state.pack_again.is_empty();
-        let kinds = self.state.history.iter().map(|entry| &*entry.what);
+        let is_wanted = self.state.pack().is_some() || self.state.pack_again().is_some();
+        let kinds = self.state.history().map(|entry| &*entry.kind_name);
         if is_wanted { patience::count_pack_interruptions(kinds) } else { 0 }
     }
 
     /// Pairs of Raft voters that both answer, and of which one does not hear the other or gets no data from it. The
     /// lower id is first.
     pub(super) fn broken_links(&self) -> Vec<[NodeId; 2]> {
-        let mut voters = self.raft_voters();
+        let mut voters = self.state.raft_voters();
         // The others may ignore a node that takes no part, and that node may not know all of them.
         voters.retain(|id| self.takes_part(*id) && !self.other_disks.contains_key(id));
         let misses = |by, of| self.silent_ms(by, of).is_some_and(|ms| ms > 2 * self.silence_ms);
@@ -167,8 +145,8 @@ impl ClusterView {
 
     /// The offset of a block that is damaged in the current files of all nodes, as they last reported.
     pub(super) fn offset_damaged_on_all_nodes(&self) -> Option<u64> {
-        let mut places = self.data_members().map(|member| {
-            let bad = eligible::damage(self.beat(NodeId(member.id))?)?;
+        let mut places = self.state.data_members().map(|member| {
+            let bad = eligible::damage(self.beat(member.id)?)?;
             Some((bad.generation, bad.offset))
         });
         let first = places.next()??;
@@ -209,7 +187,7 @@ impl ClusterView {
         };
         self.fresh_beat(id).is_none()
             && !self.is_known_to_be_down(id)
-            && self.raft_voters().into_iter().any(hears)
+            && self.state.raft_voters().into_iter().any(hears)
     }
 
     /// Whether a proxy or a node knows later members, so that this cluster stems from an old copy.
@@ -217,7 +195,7 @@ impl ClusterView {
         self.has_former_voters_for_proxy() || self.unknown_member().is_some()
     }
 
-    pub(super) fn unknown_member(&self) -> Option<&Member> {
+    pub(super) fn unknown_member(&self) -> Option<&pb::Member> {
         self.fresh_beat(self.raft_leader?)?.report().unknown_member.as_ref()
     }
 
@@ -231,9 +209,9 @@ impl ClusterView {
     /// The other members that may have committed alone, on a disk from the time when they were the only voter. Each
     /// has the number of such commits, if that is known.
     pub(super) fn sole_voter_copies(&self) -> impl Iterator<Item = (&Member, Option<u64>)> {
-        let others = self.state.members.iter().filter(|member| member.id != self.own.0);
+        let others = self.state.members().filter(|member| member.id != self.own);
         others.filter_map(|member| {
-            let id = NodeId(member.id);
+            let id = member.id;
             match self.beat(id).and_then(|beat| beat.report().sole_voter_copy.as_ref()) {
                 Some(copy) => Some((member, copy.lone_commits)),
                 None if self.believe_to_be_alone.contains(&id) => Some((member, None)),
@@ -259,7 +237,7 @@ impl ClusterView {
     /// Whether this member runs apart from the cluster, and does not know a node that was added after it.
     pub(super) fn refuses_later_members(&self, id: NodeId) -> bool {
         let mut refusals =
-            self.fresh_beats().filter_map(|(by, _)| self.turn_away_report(NodeId(by.id), id));
+            self.fresh_beats().filter_map(|(by, _)| self.turn_away_report(by.id, id));
         self.fresh_beat(id).is_none()
             && !self.refused.contains(&id)
             && refusals.any(|report| report.cause() == OddityKind::HasEarlierMembers)
@@ -267,19 +245,19 @@ impl ClusterView {
 
     /// The later member that has taken the peer address of this silent one.
     pub(super) fn successor_at_address(&self, member: &Member) -> Option<&Member> {
-        let id = NodeId(member.id);
+        let id = member.id;
         let is_gone = self.fresh_beat(id).is_none()
             && !self.moved.contains_key(&id)
             && !member.peer.is_empty();
         let has_taken =
             |other: &&Member| other.id > member.id && other.peer.eq_ignore_ascii_case(&member.peer);
-        self.state.members.iter().rfind(has_taken).filter(|_| is_gone)
+        self.state.members().rfind(has_taken).filter(|_| is_gone)
     }
 
     /// Why the member `id` refuses the connections of the node that has made this report.
     pub(super) fn turn_away_cause(&self, id: NodeId, report: &NodeAnomalyStatus) -> OddityKind {
-        let reporter = self.state.members.iter().find(|member| member.name == report.seen_by);
-        let sent = reporter.and_then(|reporter| self.turn_away_report(NodeId(reporter.id), id));
+        let reporter = self.state.members().find(|member| member.name == report.seen_by);
+        let sent = reporter.and_then(|reporter| self.turn_away_report(reporter.id, id));
         sent.map_or(OddityKind::TurnsAway, Disbelief::cause)
     }
 
@@ -297,14 +275,9 @@ impl ClusterView {
             && super::status::authority::report(self, self.own).is_some()
     }
 
-    /// The member with this id, if the replicated state has one.
-    pub fn member(&self, id: NodeId) -> Option<&Member> {
-        self.state.members.iter().find(|member| member.id == id.0)
-    }
-
     /// The member's name, or "node" and its number if it is not a member.
     pub fn name(&self, id: NodeId) -> String {
-        self.member(id).map_or_else(|| format!("node {id}"), |member| member.name.clone())
+        self.state.member(id).map_or_else(|| format!("node {id}"), |member| member.name.clone())
     }
 
     /// The newest heartbeat, however old.
@@ -322,8 +295,8 @@ impl ClusterView {
 
     /// The members that answer at present, with their newest heartbeats.
     pub(super) fn fresh_beats(&self) -> impl Iterator<Item = (&Member, &Beat)> {
-        let members = self.state.members.iter();
-        members.filter_map(|member| Some((member, self.fresh_beat(NodeId(member.id))?)))
+        let members = self.state.members();
+        members.filter_map(|member| Some((member, self.fresh_beat(member.id)?)))
     }
 
     /// The report of the Raft leader, which says why it waits. None unless that node answers.
@@ -336,45 +309,9 @@ impl ClusterView {
         self.beat(self.own)?.report().process.as_ref()?.imported.as_ref()
     }
 
-    /// The settled data voters; before there are any, the elected master's voters, or else the configured ones.
-    pub fn voters(&self) -> Vec<NodeId> {
-        match &self.state.mastership {
-            _ if !self.state.settled_voters.is_empty() => node_ids(&self.state.settled_voters),
-            Some(elect) if !elect.voters.is_empty() => node_ids(&elect.voters),
-            _ => {
-                let is_voter = |member: &&Member| Role::of(member) == Some(Role::Voter);
-                self.state.members.iter().filter(is_voter).map(|member| NodeId(member.id)).collect()
-            }
-        }
-    }
-
-    /// The members that count in Raft.
-    pub(super) fn raft_voters(&self) -> Vec<NodeId> {
-        let voters = &self.state.raft_voters;
-        if voters.is_empty() { self.voters() } else { node_ids(voters) }
-    }
-
-    pub(super) fn is_witness(&self, id: NodeId) -> bool {
-        self.member(id).is_some_and(|member| Role::of(member) == Some(Role::Witness))
-    }
-
-    /// The members that keep the data.
-    pub(super) fn data_members(&self) -> impl Iterator<Item = &Member> {
-        self.state.members.iter().filter(|member| Role::of(member) != Some(Role::Witness))
-    }
-
-    /// Whether half of the data voters may continue without the others.
-    pub(super) fn may_drop_data_voters(&self) -> bool {
-        self.has_witness() && self.durability() != Durability::All
-    }
-
-    pub(super) fn has_witness(&self) -> bool {
-        self.raft_voters().into_iter().any(|id| self.is_witness(id))
-    }
-
     /// How many data voters must report to an election.
     pub(super) fn election_reports_needed(&self) -> usize {
-        quorums::reports_needed(self.voters().len(), self.may_drop_data_voters())
+        quorums::reports_needed(self.state.voters().len(), self.state.may_shrink())
     }
 
     /// Whether the node answers, and votes in Raft if it is a voter there.
@@ -384,28 +321,28 @@ impl ClusterView {
 
     /// How many voters must have a transaction so that it is committed.
     pub fn majority(&self) -> usize {
-        self.voters().len() / 2 + 1
+        self.state.voters().len() / 2 + 1
     }
 
     /// Whether failover is paused, for the whole cluster or for the node that is master.
     pub(super) fn is_failover_paused(&self) -> bool {
-        let master = self.mastership().map(|elect| NodeId(elect.master));
-        self.state.paused || master.is_some_and(|id| self.state.maintenance().is_paused(id))
+        let master = self.mastership().map(|elect| elect.master);
+        self.state.paused() || master.is_some_and(|id| self.state.maintenance().is_paused(id))
     }
 
     /// The newest election, unless a newer epoch is fenced.
-    pub fn mastership(&self) -> Option<&Elect> {
-        if self.state.fencing.is_none() { self.state.mastership.as_ref() } else { None }
+    pub fn mastership(&self) -> Option<&Mastership> {
+        self.state.mastership().filter(|_| self.state.pending_election().is_none())
     }
 
     /// The master that takes commits, as far as this node knows: the replicated state records that it has started
     /// serving, and its latest heartbeat confirms that it still serves.
     pub fn serving_master(&self) -> Option<NodeId> {
         let elect = self.mastership()?;
-        let master = NodeId(elect.master);
+        let master = elect.master;
         let beat = self.fresh_beat(master)?;
-        let is_serving = beat.open && beat.boot == elect.boot && beat.quarantined.is_none();
-        (self.state.opened && is_serving).then_some(master)
+        let is_serving = beat.open && beat.boot == elect.boot.0 && beat.quarantined.is_none();
+        (self.state.is_open() && is_serving).then_some(master)
     }
 
     /// Whether the node is in sync: it is the serving master, a witness, or a slave that follows the master. It must
@@ -420,10 +357,10 @@ impl ClusterView {
             beat.quarantined.is_none()
                 && commit_space::is_healthy_except_for_space(beat)
                 && beat.takes_part
-                && beat.promised == self.state.epoch
+                && beat.promised == self.state.epoch().0
                 && self.stalled_from_master(id).is_none()
                 && open.is_some()
-                && (open == Some(id) || beat.in_step || self.is_witness(id))
+                && (open == Some(id) || beat.in_step || self.state.is_witness(id))
         })
     }
 
@@ -431,7 +368,7 @@ impl ClusterView {
     pub(crate) fn catch_up(&self, id: NodeId) -> CatchUp {
         match self.fresh_beat(id).filter(|_| self.in_step(id)) {
             None => CatchUp::NotFollowing,
-            Some(_) if self.is_witness(id) => CatchUp::Current { needs_ms: 0 },
+            Some(_) if self.state.is_witness(id) => CatchUp::Current { needs_ms: 0 },
             Some(beat) => CatchUp::measured(beat),
         }
     }
@@ -455,10 +392,10 @@ impl ClusterView {
         let is_short = |id: &NodeId| {
             self.beat(*id).is_some_and(|beat| !commit_space::can_file_grow_to(beat, end_offset))
         };
-        self.voters().into_iter().filter(is_short).collect()
+        self.state.voters().into_iter().filter(is_short).collect()
     }
 
     pub(crate) fn in_sync_voters(&self) -> Vec<NodeId> {
-        self.voters().into_iter().filter(|&id| self.in_step(id)).collect()
+        self.state.voters().into_iter().filter(|&id| self.in_step(id)).collect()
     }
 }

@@ -138,6 +138,11 @@ impl State {
 }
 
 impl Member {
+    /// The reverse of `message`. None if a field is invalid.
+    pub(crate) fn from_message(message: &pb::Member) -> Option<Member> {
+        decode_member(message).ok()
+    }
+
     /// The message in which nodes describe this member to each other.
     pub fn message(&self) -> pb::Member {
         encode_member(self)
@@ -145,6 +150,14 @@ impl Member {
 }
 
 fn decode_state(state: pb::ControlState) -> Result<State, InvalidField> {
+    let has_replacements = state.replacements.is_some();
+    let mut state = decode_fields(state)?;
+    complete_legacy_state(&mut state, has_replacements);
+    check_state_invariants(&state)?;
+    Ok(state)
+}
+
+pub(crate) fn decode_fields(state: pb::ControlState) -> Result<State, InvalidField> {
     let members =
         state.members.iter().map(|member| Ok((NodeId(member.id), decode_member(member)?)));
     let generations = state.generations.iter().map(decode_generation);
@@ -158,8 +171,7 @@ fn decode_state(state: pb::ControlState) -> Result<State, InvalidField> {
     let restart = PackToRestart { id: restart_id, asked_by: state.pack_again };
     let last_pack_end =
         LastPackEnd { ended_wall_us: state.rested_wall_us, failed: state.rested_failed };
-    let has_replacements = state.replacements.is_some();
-    let mut state = State {
+    Ok(State {
         promises: promises.collect(),
         members: members.collect::<Result<_, InvalidField>>()?,
         epoch: Epoch(state.epoch),
@@ -201,10 +213,7 @@ fn decode_state(state: pb::ControlState) -> Result<State, InvalidField> {
         restores: state.restores.unwrap_or_default(),
         archiver: state.archiver.unwrap_or_default(),
         rescue_ids: rescues.collect::<Result<_, _>>()?,
-    };
-    complete_legacy_state(&mut state, has_replacements);
-    check_state_invariants(&state)?;
-    Ok(state)
+    })
 }
 
 /// Derives what older versions did not record.

@@ -33,6 +33,16 @@ impl State {
         self.lost_tails.iter()
     }
 
+    /// How many transactions all losses have had.
+    pub(crate) fn lost_transaction_count(&self) -> u64 {
+        self.lost_transaction_count
+    }
+
+    /// By epoch: the master that may have acknowledged commits alone.
+    pub(crate) fn alone_masters(&self) -> &BTreeMap<Epoch, NodeId> {
+        &self.alone_masters
+    }
+
     /// By ended epoch: the seq of its last transaction that the history has. One master wrote all transactions of an
     /// epoch, so a node can tell by this which of its own are orphans. The oldest epochs are forgotten, and a snapshot
     /// of 0.5.0 has none.

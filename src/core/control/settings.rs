@@ -202,6 +202,10 @@ pub(crate) fn packs_on_low_space(texts: &BTreeMap<String, String>, is_on_by_defa
 }
 
 impl State {
+    pub(crate) fn packs_on_low_space_by_default(&self) -> bool {
+        self.packs_on_low_space_by_default
+    }
+
     pub(crate) fn packs_on_low_space(&self) -> bool {
         packs_on_low_space(&self.settings, self.packs_on_low_space_by_default)
     }

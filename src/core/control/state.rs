@@ -498,9 +498,13 @@ impl State {
         self.members().filter(|member| member.role != Role::Witness)
     }
 
+    pub(crate) fn has_witness(&self) -> bool {
+        self.raft_voters.iter().any(|id| self.is_witness(*id))
+    }
+
     /// Whether half of the data voters may continue without the others. Durability `all` forbids that.
     pub fn may_shrink(&self) -> bool {
-        self.raft_voters.iter().any(|id| self.is_witness(*id))
+        self.has_witness()
             && self.setting(super::settings::DURABILITY) != Some(Durability::All.name())
     }
 
@@ -575,7 +579,7 @@ impl State {
     }
 
     /// All members, by ascending id.
-    pub fn members(&self) -> impl Iterator<Item = &Member> {
+    pub fn members(&self) -> impl DoubleEndedIterator<Item = &Member> {
         self.members.values()
     }
 
@@ -641,6 +645,16 @@ impl State {
     /// The recorded decisions, oldest first; at most `HISTORY_MAX`.
     pub fn history(&self) -> impl DoubleEndedIterator<Item = &HistoryEntry> {
         self.history.iter()
+    }
+
+    /// How many decisions were ever recorded.
+    pub fn decision_count(&self) -> u64 {
+        self.history_entry_count
+    }
+
+    /// The highest level of the commands that were applied.
+    pub(crate) fn command_level(&self) -> u32 {
+        self.highest_command_level
     }
 
     /// The first epoch after the newest rescue or accepted loss that the history still has.

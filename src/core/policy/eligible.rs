@@ -66,6 +66,10 @@ pub enum IneligibleReason {
 /// The current generation, and its base if that is agreed. None before the first election.
 pub type AgreedFile = Option<(Generation, Option<Chain>)>;
 
+pub fn agreed_file(state: &State) -> AgreedFile {
+    state.generation().map(|current| (current.number, Some(current.base_hash)))
+}
+
 /// What the cluster has decided about a member, as far as it matters for becoming master.
 #[derive(Clone, Copy)]
 pub struct EligibilityFacts {
@@ -78,13 +82,12 @@ pub struct EligibilityFacts {
 
 impl EligibilityFacts {
     pub fn of_member(member: &Member, state: &State) -> EligibilityFacts {
-        let generation = state.generation();
         EligibilityFacts {
             role: member.role,
             is_current_data_voter: state.voters().contains(&member.id),
             may_be_master: member.may_be_master,
             is_only_member: state.members().count() == 1,
-            agreed_file: generation.map(|current| (current.number, Some(current.base_hash))),
+            agreed_file: agreed_file(state),
         }
     }
 }

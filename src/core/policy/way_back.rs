@@ -2,7 +2,10 @@
 
 use std::ops::RangeInclusive;
 
-use packmaster_proto::control::{GenerationRecord, Restore};
+use packmaster_proto::control::Restore;
+
+use crate::control::State;
+use crate::types::Generation;
 
 /// For how long after a restore the state before it is kept.
 const PRE_RESTORE_RETENTION_US: u64 = 86_400_000_000;
@@ -17,16 +20,15 @@ pub struct PreRestoreFiles {
 
 /// The files to keep for each restore after generation `released`, oldest first. Ages count up to `ages_wall_us`.
 pub fn pre_restore_files_to_keep(
-    restores: &[Restore],
-    record: impl Fn(u64) -> Option<GenerationRecord>,
+    state: &State,
     released: u64,
     ages_wall_us: u64,
 ) -> Vec<PreRestoreFiles> {
     let files_of = |restore: &Restore| {
         let number = restore.generation;
-        let record = record(restore.generation)?;
+        let record = state.generation_record(Generation(number))?;
         // If there were commits during the restore, only the new generation's file says which of them was the last.
-        let last = if restore.opened_seq == record.cut_seq + 1 { number - 1 } else { number };
+        let last = if restore.opened_seq == record.cut_seq.0 + 1 { number - 1 } else { number };
         let keep_until_wall_us = record.since_wall_us.saturating_add(PRE_RESTORE_RETENTION_US);
         let is_kept = number > released && ages_wall_us < keep_until_wall_us;
         is_kept.then_some(PreRestoreFiles {
@@ -35,7 +37,7 @@ pub fn pre_restore_files_to_keep(
             keep_until_wall_us,
         })
     };
-    restores.iter().filter_map(files_of).collect()
+    state.finished_restores().iter().filter_map(files_of).collect()
 }
 
 /// The generation of the newest restore that a node reports as released by `ctl restore --release`; 0 if none. A

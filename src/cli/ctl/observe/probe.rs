@@ -119,7 +119,7 @@ mod tests {
         assert_eq!(codes(view(1)), [0, 0, 0, 1]);
         assert_eq!(codes(view(2)), [0, 0, 1, 0]);
         let mut without_master = view(2);
-        without_master.state.mastership = None;
+        without_master.sketch().mastership = None;
         assert_eq!(codes(without_master), [0, 1, 1, 1]);
     }
 

@@ -112,14 +112,14 @@ mod tests {
 
     use packmaster_core::admin::data_reply;
     use packmaster_core::admin::listings::config::show;
-    use packmaster_proto::control::ControlState;
+    use packmaster_core::control::State;
 
     use super::*;
     use crate::client::fake_node::FakeNode;
 
     #[test]
     fn help_texts_are_wrapped() {
-        let text = settings_table(&show("c", &ControlState::default(), 1), WIDTH).to_string();
+        let text = settings_table(&show("c", &State::default(), 1), WIDTH).to_string();
         let longest = text.lines().map(|line| line.chars().count()).max();
         assert!(longest <= Some(WIDTH.into()), "{longest:?}: {text}");
         assert!(text.contains("1h (default)"), "{text}");
@@ -129,9 +129,7 @@ mod tests {
     fn show_lists_the_settings_and_set_sends_the_arguments() {
         let node = FakeNode::start(|request| {
             Some(match request.verb.unwrap() {
-                Ask::ConfigShow(_) => {
-                    data_reply(request.id, &show("c", &ControlState::default(), 1))
-                }
+                Ask::ConfigShow(_) => data_reply(request.id, &show("c", &State::default(), 1)),
                 Ask::ConfigSet(set) => {
                     FakeNode::success_reply(request.id, &format!("{} is {:?}", set.name, set.value))
                 }

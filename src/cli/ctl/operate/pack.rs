@@ -348,26 +348,27 @@ mod tests {
         };
         let mut view = ClusterView { own: NodeId(1), ..Default::default() };
         view.heard = [(NodeId(1), LastBeat { beat, age_ms: 0 })].into();
-        view.state.members = vec![Member { id: 1, name: "n1".into(), ..Default::default() }];
-        view.state.mastership = Some(Elect { master: 1, voters: vec![1], ..Default::default() });
-        view.state.generations =
+        view.sketch().members = vec![Member { id: 1, name: "n1".into(), ..Default::default() }];
+        view.sketch().mastership = Some(Elect { master: 1, voters: vec![1], ..Default::default() });
+        view.sketch().generations =
             vec![GenerationRecord { number: generation, ..Default::default() }];
-        view.state.opened = true;
-        view.state.epoch = epoch;
-        view.state.decisions = decisions;
+        view.sketch().opened = true;
+        view.sketch().epoch = epoch;
+        view.sketch().decisions = decisions;
         view
     }
 
     fn packing(decisions: u64) -> ClusterView {
         let mut view = view(1, 7, decisions);
-        view.state.pack = Some(PackState { generation: 2, ..Default::default() });
+        view.sketch().pack = Some(PackState { generation: 2, ..Default::default() });
         view
     }
 
     fn with_decision(mut view: ClusterView, what: &str, waited: u64) -> ClusterView {
-        view.state.history.push(Decision {
-            number: view.state.decisions,
-            epoch: view.state.epoch,
+        let (number, epoch) = (view.state.decision_count(), view.state.epoch().0);
+        view.sketch().history.push(Decision {
+            number,
+            epoch,
             what: what.into(),
             why: "the disk of n2 is full".into(),
             clients_waited_us: waited,
@@ -454,8 +455,8 @@ mod tests {
         for (at_master, expected) in [(empty(), "nothing to pack"), (view(1, 7, 10), "started")] {
             let (master, _) = cluster(vec![at_master]);
             let mut at_slave = ClusterView { own: NodeId(2), ..empty() };
-            at_slave.state.members[0].peer = master.address.clone();
-            at_slave.state.members.push(Member { id: 2, name: "n2".into(), ..Default::default() });
+            at_slave.sketch().members[0].peer = master.address.clone();
+            at_slave.sketch().members.push(Member { id: 2, name: "n2".into(), ..Default::default() });
             let (_slave, client) = cluster(vec![at_slave]);
             let answer = run(&client, &Args { wait: false, cancel: false }).unwrap();
             assert!(answer.text.contains(expected), "{}", answer.text);
@@ -464,8 +465,8 @@ mod tests {
 
     fn before_first_election() -> ClusterView {
         let mut view = view(1, 0, 0);
-        (view.state.mastership, view.state.opened) = (None, false);
-        view.state.generations.clear();
+        (view.sketch().mastership, view.sketch().opened) = (None, false);
+        view.sketch().generations.clear();
         view
     }
 
@@ -501,7 +502,7 @@ mod tests {
     #[test]
     fn a_pack_cancelled_by_an_election_is_followed_further() {
         let mut again = with_decision(view(1, 8, 12), "pack cancel", 0);
-        again.state.pack_again = "dba@host".into();
+        again.sketch().pack_again = "dba@host".into();
         assert!(
             wait(vec![view(1, 7, 10), packing(11), again, packing(14), view(2, 9, 17)]).is_ok()
         );

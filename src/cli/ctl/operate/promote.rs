@@ -172,12 +172,12 @@ mod tests {
         let heard = |id| (NodeId(id), LastBeat { beat: beat(id), age_ms: 0 });
         let mut view = ClusterView { silence_ms: 500, ..Default::default() };
         view.heard = [1, 2].map(heard).into();
-        view.state.members = members.map(member).into();
-        view.state.mastership =
+        view.sketch().members = members.map(member).into();
+        view.sketch().mastership =
             Some(Elect { master, epoch, voters: vec![1, 2], ..Default::default() });
-        view.state.opened = true;
-        view.state.epoch = epoch;
-        view.state.history = vec![Decision {
+        view.sketch().opened = true;
+        view.sketch().epoch = epoch;
+        view.sketch().history = vec![Decision {
             number: 5,
             epoch,
             what: "opened".into(),

@@ -214,7 +214,7 @@ mod tests {
     fn running(versions: [&str; 3]) -> Status {
         let mut view = ClusterView::default();
         let member = |id| Member { id, name: format!("n{id}"), ..Member::default() };
-        view.state.members = (1..=3).map(member).collect();
+        view.sketch().members = (1..=3).map(member).collect();
         let mut status = Status { verdict: Verdict::Healthy, ..status(&view) };
         let roles = ["master", "slave", "learner"];
         for ((node, version), role) in status.nodes.iter_mut().zip(versions).zip(roles) {

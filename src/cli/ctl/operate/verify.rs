@@ -254,7 +254,7 @@ mod tests {
         let mut view = ClusterView { own: NodeId(1), ..Default::default() };
         view.heard = [(NodeId(1), LastBeat { beat, age_ms: 0 })].into();
         let member = Member { id: 1, name: "n1".into(), peer, ..Default::default() };
-        view.state.members = vec![member];
+        view.sketch().members = vec![member];
         view
     }
 

@@ -167,15 +167,15 @@ fn prioritise_clock_advice(view: &ClusterView, all_advice: &mut Vec<Advice>) {
         | Advice::Rescue { .. } => false,
         _ => true,
     });
-    let ids = view.state.members.iter().map(|member| member.id);
-    let connected = ids.filter(|id| view.fresh_beat(NodeId(*id)).is_some()).map(|id| (0, id));
+    let ids = view.state.members().map(|member| member.id);
+    let connected = ids.filter(|id| view.fresh_beat(*id).is_some()).map(|id| (0, id.0));
     let mut clocks = Vec::from_iter(connected.chain(read));
     clocks.sort_unstable();
     // Of two clocks, the later one is named, since that one makes certificates expire.
     let median_s = clocks[(clocks.len() - 1) / 2].0;
     let wrong = clocks.into_iter().filter_map(|(ahead_s, id)| {
         let ahead_s = ahead_s.saturating_sub(median_s);
-        let at = NodeLocation::new(view, view.member(NodeId(id))?);
+        let at = NodeLocation::new(view, view.state.member(NodeId(id))?);
         (ahead_s.unsigned_abs() > CLOCKS_APART_S_MIN).then_some(Advice::CheckClock { at, ahead_s })
     });
     all_advice.splice(..0, wrong);
@@ -199,7 +199,7 @@ fn check_date(view: &ClusterView, at: NodeLocation, problem: &str, otherwise: &s
 }
 
 fn location_of_node(view: &ClusterView, node: &NodeStatus) -> Option<NodeLocation> {
-    Some(NodeLocation::new(view, view.member(NodeId(node.id))?))
+    Some(NodeLocation::new(view, view.state.member(NodeId(node.id))?))
 }
 
 fn has_expired_certificate(node: &NodeStatus) -> bool {

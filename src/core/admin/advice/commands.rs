@@ -3,15 +3,15 @@
 use std::fmt;
 
 use packmaster_proto::control::container::Manager;
-use packmaster_proto::control::{Container, Member, Process};
+use packmaster_proto::control::{Container, Process};
 
 use super::NodeLocation;
 use crate::admin::render::secrets::{LEFT_OUT, redact_set_argument};
 use crate::admin::status::authority::CONFIG_FILE_NAME;
 use crate::admin::view::ClusterView;
+use crate::control::Member;
 use crate::next_step::{NextStep, quoted, run};
 use crate::storage::task::CURRENT;
-use crate::types::NodeId;
 
 /// "on host3: n3", or for the unit of a user "on host3, as ann: n3".
 impl fmt::Display for NodeLocation {
@@ -24,20 +24,19 @@ impl NodeLocation {
     pub(in crate::admin) fn new(view: &ClusterView, member: &Member) -> NodeLocation {
         let host = member.peer.rsplit_once(':').map_or("its host", |(host, _)| host);
         let process_of = |member: &Member| {
-            let reported =
-                view.beat(NodeId(member.id)).and_then(|beat| beat.report().process.as_ref());
-            reported.or_else(|| view.beat(view.own)?.report().absent_processes.get(&member.id))
+            let reported = view.beat(member.id).and_then(|beat| beat.report().process.as_ref());
+            reported.or_else(|| view.beat(view.own)?.report().absent_processes.get(&member.id.0))
         };
         let mut process = process_of(member).filter(|process| process.pid != 0).cloned();
         // A pod that has never started is named like its member, if that holds for this one.
-        let own = view.state.members.iter().find(|own| own.id == view.own.0);
+        let own = view.state.member(view.own);
         if process.is_none()
             && own.is_some_and(|own| process_of(own).and_then(pod_name) == Some(&own.name))
         {
             let pod = Container { manager: Manager::Kubernetes.into(), name: member.name.clone() };
             process = Some(Process { container: Some(pod.into()), ..Process::default() });
         }
-        let mut others = view.state.members.iter().filter(|other| other.id != member.id);
+        let mut others = view.state.members().filter(|other| other.id != member.id);
         if let Some(own) = &mut process
             && !others.any(|other| process_of(other).is_some_and(|other| are_alike(own, other)))
         {

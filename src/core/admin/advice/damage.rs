@@ -6,14 +6,13 @@ use super::lost::advise_repair_from_backup;
 use super::{Advice, NodeLocation};
 use crate::admin::view::ClusterView;
 use crate::policy::eligible::damage;
-use crate::types::NodeId;
 
 /// Adds the remedies for such damage to the advice. Remedies that lose no data come first.
 pub(super) fn add_damage_advice(view: &ClusterView, all_advice: &mut Vec<Advice>) {
     let first_with = |content: DamageContent| {
         let has_content =
             |id| view.fresh_beat(id).and_then(damage).is_some_and(|bad| bad.content() == content);
-        let member = view.data_members().find(|member| has_content(NodeId(member.id)))?;
+        let member = view.state.data_members().find(|member| has_content(member.id))?;
         Some(NodeLocation::new(view, member))
     };
     let garbage = first_with(DamageContent::Garbage);

@@ -1,11 +1,10 @@
 //! Advice that admits or removes a member, or refers to another one. Its commands depend on the other members.
 
-use packmaster_proto::control::Member;
-
 use super::{Advice, NodeLocation};
 use crate::admin::model::Status;
 use crate::admin::status::exclusion::{node_to_ask, refuses_answering_node};
 use crate::admin::view::ClusterView;
+use crate::control::Member;
 use crate::next_step::{NextStep, ctl, quoted, run};
 use crate::policy::quorums::reports_needed;
 use crate::types::NodeId;
@@ -24,7 +23,7 @@ impl Advice {
         }
         let Advice::ReplaceDisk { at: NodeLocation { name, .. } } = self else { return step };
         let is_copy =
-            |member: &Member| member.name == *name && view.fresh_beat(NodeId(member.id)).is_some();
+            |member: &Member| member.name == *name && view.fresh_beat(member.id).is_some();
         // The leader refuses while another voter is not in sync. A missing one may never be, nor may any voter before
         // this disk helps to elect a master.
         let is_missing =
@@ -34,7 +33,7 @@ impl Advice {
                 "{name} runs on an old copy of its directory. If the newer directory is gone for good, this readmits \
                  {name}, which keeps its data file as an orphan"
             );
-        } else if view.voters().into_iter().any(is_missing)
+        } else if view.state.voters().into_iter().any(is_missing)
             && view.name(view.own) != *name
             && !mutant!(ReplaceNeverForced)
         {
@@ -46,23 +45,23 @@ impl Advice {
 
 /// The first node opens its peer port at its first invitation. On a snapshot from before that, it looks stopped.
 fn may_listen_only_on_loopback(view: &ClusterView, at: &NodeLocation) -> bool {
-    view.member(NodeId(1)).is_some_and(|first| first.name == at.name)
+    view.state.member(NodeId(1)).is_some_and(|first| first.name == at.name)
         && at.is_set_up_by_serve_or_join()
 }
 
 /// Of two voters, each has every commit, even without a master.
 fn is_only_other(view: &ClusterView, id: NodeId) -> bool {
-    view.voters().len() == 2 && view.takes_part(id)
+    view.state.voters().len() == 2 && view.takes_part(id)
 }
 
 /// Beside a witness, half of the data voters can elect a master, unless durability `all` forbids it.
 pub(super) fn advise_election_without_absent_voters(view: &ClusterView) -> Option<Advice> {
-    let voters = view.voters();
+    let voters = view.state.voters();
     let (running, away): (Vec<NodeId>, Vec<NodeId>) =
         voters.iter().partition(|id| view.takes_part(**id));
     let is_blocked = view.serving_master().is_none()
         && running.len() < view.election_reports_needed()
-        && running.len() >= reports_needed(voters.len(), view.has_witness())
+        && running.len() >= reports_needed(voters.len(), view.state.has_witness())
         && !mutant!(BlockingAllUnadvised);
     let away = Vec::from_iter(away.into_iter().map(|id| view.name(id))).join(" and ");
     (is_blocked && view.raft_leader.is_some()).then_some(Advice::GoOnWithMajority { away })
@@ -80,7 +79,7 @@ pub(in crate::admin) fn removals_of_absent_members(
         return Vec::new();
     }
     let stays_away = |member: &&Member| {
-        let id = NodeId(member.id);
+        let id = member.id;
         let runs = view.other_disks.contains_key(&id)
             || view.moved.contains_key(&id)
             || view.is_member_starting(id)
@@ -88,7 +87,7 @@ pub(in crate::admin) fn removals_of_absent_members(
             || view.is_heard_only_by_others(id);
         view.silent_ms(view.own, id) >= Some(STAYS_AWAY_MS)
             && !runs
-            && !view.state.leaving.contains(&member.id)
+            && !view.state.is_leaving(member.id)
             && view.successor_at_address(member).is_none()
     };
     let removal = |Member { id, name, .. }: &Member| {
@@ -101,7 +100,7 @@ pub(in crate::admin) fn removals_of_absent_members(
             format!("only if {name} is gone for good{loss}. Then add another host in its place"),
         )
     };
-    view.state.members.iter().filter(stays_away).map(removal).collect()
+    view.state.members().filter(stays_away).map(removal).collect()
 }
 
 pub(in crate::admin) fn advise_removal(status: &Status, name: &str, why: String) -> NextStep {
@@ -141,11 +140,11 @@ pub(super) fn keep_advice_about_own_node(view: &ClusterView, all_advice: &mut Ve
     let own = view.name(view.own);
     let refuses = |name: &str| {
         view.state
-            .members
-            .iter()
-            .any(|member| member.name == name && refuses_answering_node(view, NodeId(member.id)))
+            .members()
+            .any(|member| member.name == name && refuses_answering_node(view, member.id))
     };
-    let are_others_in_sync = view.voters().into_iter().all(|id| id == view.own || view.in_step(id));
+    let are_others_in_sync =
+        view.state.voters().into_iter().all(|id| id == view.own || view.in_step(id));
     all_advice.retain(|advice| match advice {
         // Whether these help depends on the other members.
         Advice::PutDirectoryBack { .. } | Advice::Watch { .. } => false,

@@ -1,6 +1,6 @@
 //! Chooses the advice for one node.
 
-use packmaster_proto::control::{Member, OddityKind, QuarantineCause};
+use packmaster_proto::control::{OddityKind, QuarantineCause};
 
 use super::lost::{self, is_first_cluster_start, is_replaced_by_rescue, others_suffice};
 use super::{Advice, NodeLocation, signs};
@@ -9,6 +9,7 @@ use crate::admin::problems::space;
 use crate::admin::status::certificate::{certificate, expiry_text};
 use crate::admin::status::exclusion;
 use crate::admin::view::ClusterView;
+use crate::control::Member;
 use crate::policy::disk_space;
 use crate::types::{NodeId, bytes_text};
 
@@ -18,7 +19,7 @@ pub(super) fn most_urgent_node_advice(
     member: &Member,
     node: &NodeStatus,
 ) -> Option<Advice> {
-    let id = NodeId(member.id);
+    let id = member.id;
     let at = NodeLocation::new(view, member);
     if let Some(why) = node.stopped.clone() {
         return Some(Advice::FreeSpaceToStart { at, why });
@@ -113,7 +114,8 @@ pub(super) fn most_urgent_node_advice(
 
 /// Whether the others refuse the answering node, and no certificate is the reason.
 fn is_refused_for_its_address(view: &ClusterView) -> bool {
-    let mut causes = view.raft_voters().into_iter().filter_map(|id| view.own_turn_away_cause(id));
+    let mut causes =
+        view.state.raft_voters().into_iter().filter_map(|id| view.own_turn_away_cause(id));
     let is_certificate_valid = certificate(view, view.own).is_none_or(|own| own.wrong.is_none());
     exclusion::of_answering_node(view) == Some(Exclusion::Refused)
         && causes.all(|cause| cause == OddityKind::TurnsAway)

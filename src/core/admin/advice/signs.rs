@@ -93,7 +93,7 @@ pub(in crate::admin) fn advise_on_endless_pack(view: &ClusterView) -> Option<Adv
     let name = view.name(view.own);
     // A pause of the whole cluster would also hold back the election with which a pack ends.
     let master = view.serving_master().map_or_else(|| "MASTER".to_owned(), |id| view.name(id));
-    let is_limited = Settings::from_texts(&view.state.settings).rate > 0;
+    let is_limited = Settings::of(&view.state).rate > 0;
     let raise_rate = if is_limited { "raise pack.rate, or " } else { "" };
     let why = format!(
         "the pack cannot finish: elections have interrupted it {count} times. The log shows why. Fix that cause, or \
@@ -120,7 +120,7 @@ fn advise_on_wrong_clocks(view: &ClusterView) -> Vec<Advice> {
     for (member, beat) in view.fresh_beats() {
         let sent_s = (beat.report().wall_us / 1_000_000) as i64;
         let received_s = (beat.report().received_wall_us / 1_000_000) as i64;
-        if sent_s != 0 || member.id == view.own.0 {
+        if sent_s != 0 || member.id == view.own {
             clocks.push((sent_s - received_s, member));
         }
     }
@@ -135,10 +135,9 @@ fn advise_on_wrong_clocks(view: &ClusterView) -> Vec<Advice> {
 }
 
 fn advise_on_failed_pack(view: &ClusterView, status: &Status) -> Option<Advice> {
-    let history = &view.state.history;
-    let last = history.iter().rfind(|decision| DecisionKind::of(&decision.what).is_of_pack())?;
+    let last = view.state.history().rfind(|decision| decision.kind().is_of_pack())?;
     let is_recent = view.now_wall_us.saturating_sub(last.wall_us) < FAILED_PACK_MENTIONED_US;
-    let has_failed = DecisionKind::of(&last.what) == DecisionKind::PackCancel
+    let has_failed = last.kind() == DecisionKind::PackCancel
         && last.asked_by == AUTOMATIC
         && status.pack_again.is_none();
     (has_failed && is_recent)
@@ -148,7 +147,7 @@ fn advise_on_failed_pack(view: &ClusterView, status: &Status) -> Option<Advice> 
 /// Whether a silent node is probably only cut off from this one: a voter has heard it recently, or most voters are
 /// silent here without refusing connections.
 pub(super) fn is_probably_partitioned(view: &ClusterView, silent: NodeId) -> bool {
-    let voters = view.raft_voters();
+    let voters = view.state.raft_voters();
     let is_silent = |id: &&NodeId| view.fresh_beat(**id).is_none() && !view.refused.contains(id);
     view.is_heard_only_by_others(silent)
         || 2 * voters.iter().filter(is_silent).count() > voters.len()

@@ -1,8 +1,8 @@
 //! The settings of the cluster as `ctl config show` presents them.
 
-use packmaster_proto::control::ControlState;
 use serde::{Deserialize, Serialize};
 
+use crate::control::State;
 use crate::control::settings::{
     DEFAULT, PACK_ON_LOW_SPACE, SettingValueType, TABLE, low_space_default,
 };
@@ -38,17 +38,19 @@ pub struct Setting {
 }
 
 /// Lists the settings. `keep_generations` comes from the configuration of the answering node.
-pub fn show(cluster: &str, state: &ControlState, keep_generations: u32) -> ConfigListing {
+pub fn show(cluster: &str, state: &State, keep_generations: u32) -> ConfigListing {
     let setting = |known: &crate::control::settings::SettingDefinition| {
         let default = match known.name {
             "keep.generations" => keep_generations.to_string(),
-            PACK_ON_LOW_SPACE => low_space_default(state.packs_on_low_space_by_default).to_owned(),
+            PACK_ON_LOW_SPACE => {
+                low_space_default(state.packs_on_low_space_by_default()).to_owned()
+            }
             _ => known.default.to_owned(),
         };
-        let set = state.settings.get(known.name);
+        let set = state.setting(known.name);
         Setting {
             name: known.name.to_owned(),
-            value: set.unwrap_or(&default).clone(),
+            value: set.unwrap_or(&default).to_owned(),
             default,
             is_default: set.is_none(),
             kind: value_type_name(known.kind).to_owned(),
@@ -88,7 +90,14 @@ mod tests {
     #[test]
     fn present_values_and_defaults_are_shown() {
         let settings = [("pack.rate".to_owned(), "20971520".to_owned())].into();
-        let shown = show("c", &ControlState { settings, ..Default::default() }, 3);
+        let shown = show(
+            "c",
+            &crate::admin::testing::sketched(packmaster_proto::control::ControlState {
+                settings,
+                ..Default::default()
+            }),
+            3,
+        );
         assert_eq!(shown.settings.len(), TABLE.len());
         let find = |name: &str| shown.settings.iter().find(|setting| setting.name == name).unwrap();
         let rate = find("pack.rate");

@@ -2,9 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use packmaster_proto::control::{
-    Beat, GenerationRecord, Member, OldFile, ReleasedFile, RetentionClass,
-};
+use packmaster_proto::control::{Beat, OldFile, ReleasedFile, RetentionClass};
 use serde::{Deserialize, Serialize};
 
 use super::new_files::{NewFileRow, new_file_rows};
@@ -13,14 +11,13 @@ use crate::admin::status::backups::newest_archive_report;
 use crate::admin::status::maintenance::rfc3339_whole_seconds;
 use crate::admin::view::{ClusterView, LastBeat};
 use crate::admin::{rfc3339, to_hex};
-use crate::control::{ARCHIVE_URL, Settings};
+use crate::control::{ARCHIVE_URL, GenerationRecord, Member, Settings};
 use crate::delays::KEPT_FOR_READER_MS;
 use crate::policy::keep::{
     KeepReason, MemberGeneration, OldGenerationSize, RetentionInputs, why_kept,
     why_released_file_was_kept_text,
 };
 use crate::shelf;
-use crate::types::NodeId;
 
 /// `ctl generations --output json`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -103,11 +100,11 @@ pub struct RetainedFiles {
 /// For `ctl generations`. Nodes that do not answer are shown as they last reported.
 pub fn generation_listing(view: &ClusterView) -> GenerationListing {
     let node = |member: &Member| {
-        let beat = view.beat(NodeId(member.id));
+        let beat = view.beat(member.id);
         let released_files = beat.into_iter().flat_map(|beat| &beat.report().released_files);
         NodeGenerations {
             name: member.name.clone(),
-            answering: view.fresh_beat(NodeId(member.id)).is_some(),
+            answering: view.fresh_beat(member.id).is_some(),
             generations: beat.map_or(Vec::new(), |beat| files_of_node(view, member, beat)),
             deleted_for_space: released_files.map(released_generation_row).collect(),
         }
@@ -115,7 +112,7 @@ pub fn generation_listing(view: &ClusterView) -> GenerationListing {
     GenerationListing {
         version: 1,
         cluster: view.cluster.clone(),
-        nodes: view.data_members().map(node).collect(),
+        nodes: view.state.data_members().map(node).collect(),
         held_back_by: members_needing_old_files(view),
         new_files: new_file_rows(view),
     }
@@ -141,7 +138,7 @@ fn released_generation_row(file: &ReleasedFile) -> ReleasedGeneration {
 /// The generations that are kept only because a member is behind; `None` if there are none.
 pub fn files_kept_for_lagging_members(view: &ClusterView) -> Option<RetainedFiles> {
     let needed = |member: &Member| {
-        let beat = view.fresh_beat(NodeId(member.id))?;
+        let beat = view.fresh_beat(member.id)?;
         let free = keep_reasons(view, beat, &[]);
         let held = keep_reasons(view, beat, &other_members_generations(view, member));
         let only_needed = old_generation_sizes(beat).into_iter().zip(held.iter().zip(free));
@@ -152,37 +149,42 @@ pub fn files_kept_for_lagging_members(view: &ClusterView) -> Option<RetainedFile
         Some((bytes.iter().sum::<u64>(), bytes.len() as u64))
     };
     let by = members_needing_old_files(view);
-    let (bytes, generations) = view.data_members().filter_map(needed).max()?;
+    let (bytes, generations) = view.state.data_members().filter_map(needed).max()?;
     (generations > 0 && !by.is_empty()).then_some(RetainedFiles { by, generations, bytes })
 }
 
 /// The members for which an answering node keeps a file.
 fn members_needing_old_files(view: &ClusterView) -> Vec<String> {
     let reasons = |member: &Member| {
-        let beat = view.fresh_beat(NodeId(member.id))?;
+        let beat = view.fresh_beat(member.id)?;
         Some(keep_reasons(view, beat, &other_members_generations(view, member)))
     };
     let reasons: Vec<KeepReason> =
-        view.data_members().filter_map(reasons).flatten().flatten().collect();
+        view.state.data_members().filter_map(reasons).flatten().flatten().collect();
     let is_named = |name: &String| {
         reasons.iter().any(|why| matches!(why, KeepReason::Needed(by) if by.contains(name)))
     };
-    view.data_members().map(|member| member.name.clone()).filter(is_named).collect()
+    view.state.data_members().map(|member| member.name.clone()).filter(is_named).collect()
 }
 
 fn current_generation_of(view: &ClusterView, member: &Member) -> Option<u64> {
-    view.beat(NodeId(member.id))?.position.as_ref().map(|position| position.generation)
+    view.beat(member.id)?.position.as_ref().map(|position| position.generation)
 }
 
 fn other_members_generations(view: &ClusterView, member: &Member) -> Vec<MemberGeneration> {
     let other = |other: &Member| MemberGeneration {
         name: other.name.clone(),
         generation: current_generation_of(view, other),
-        is_reachable: view.fresh_beat(NodeId(other.id)).is_some(),
+        is_reachable: view.fresh_beat(other.id).is_some(),
     };
-    let has_archive = view.state.settings.contains_key(ARCHIVE_URL);
+    let has_archive = view.state.setting(ARCHIVE_URL).is_some();
     let archive = has_archive.then(|| MemberGeneration::for_archive(newest_archive_report(view)));
-    view.data_members().filter(|other| other.id != member.id).map(other).chain(archive).collect()
+    view.state
+        .data_members()
+        .filter(|other| other.id != member.id)
+        .map(other)
+        .chain(archive)
+        .collect()
 }
 
 /// The older generations of a node. One that has joined has two files of generation 1: the cluster's, and the empty
@@ -202,7 +204,8 @@ fn old_generation_sizes(beat: &Beat) -> Vec<OldGenerationSize> {
 pub(in crate::admin) fn oldest_state_if_history_is_short(
     view: &ClusterView,
 ) -> Option<&GenerationRecord> {
-    let (_, older) = view.state.generations.split_last()?;
+    let all = Vec::from_iter(view.state.generations());
+    let (_, older) = all.split_last()?;
     let blank_bytes = shelf::blank_file_bytes().len() as u64;
     let is_on_a_disk = |number: u64| {
         view.heard.values().any(|LastBeat { beat, .. }| {
@@ -211,16 +214,15 @@ pub(in crate::admin) fn oldest_state_if_history_is_short(
                 || old_files.any(|file| file.generation == number && file.bytes > blank_bytes)
         })
     };
-    let gone = older.iter().rposition(|record| !is_on_a_disk(record.number))?;
-    let size = |it: &GenerationRecord| OldGenerationSize {
-        generation: it.number,
+    let gone = older.iter().rposition(|record| !is_on_a_disk(record.number.0))?;
+    let size = |it: &&GenerationRecord| OldGenerationSize {
+        generation: it.number.0,
         bytes: 0,
         is_read: false,
     };
     let sizes = Vec::from_iter(older[gone..].iter().map(size));
     let why = why_files_are_kept(view, view.fresh_beat(view.serving_master()?)?, &sizes, &[]);
-    matches!(why[0], Some(KeepReason::Number | KeepReason::Age))
-        .then(|| &view.state.generations[gone + 1])
+    matches!(why[0], Some(KeepReason::Number | KeepReason::Age)).then(|| all[gone + 1])
 }
 
 fn keep_reasons(
@@ -238,9 +240,9 @@ fn why_files_are_kept(
     members: &[MemberGeneration],
 ) -> Vec<Option<KeepReason>> {
     let since: BTreeMap<u64, u64> =
-        view.state.generations.iter().map(|record| (record.number, record.since_wall_us)).collect();
+        view.state.generations().map(|record| (record.number.0, record.since_wall_us)).collect();
     let rules = RetentionInputs {
-        settings: &Settings::from_texts(&view.state.settings),
+        settings: &Settings::of(&view.state),
         keep_count_from_config: beat.report().keep_generations,
         members,
         generation_start_wall_us: &since,
@@ -289,11 +291,11 @@ fn keep_reason_text(why: KeepReason) -> String {
 }
 
 fn generation_file(view: &ClusterView, number: u64, bytes: u64, why: String) -> GenerationFile {
-    let record = view.state.generations.iter().find(|record| record.number == number);
+    let record = view.state.generation_record(crate::types::Generation(number));
     GenerationFile {
         number,
-        base_hash: record.map(|record| to_hex(&record.base_hash)),
-        cut_seq: record.map(|record| record.cut_seq),
+        base_hash: record.map(|record| to_hex(&record.base_hash.0)),
+        cut_seq: record.map(|record| record.cut_seq.0),
         since: record.and_then(|record| rfc3339(record.since_wall_us)),
         bytes,
         why,
@@ -302,11 +304,12 @@ fn generation_file(view: &ClusterView, number: u64, bytes: u64, why: String) -> 
 
 #[cfg(test)]
 mod tests {
-    use packmaster_proto::control::{GenerationRecord, NodeReport};
+    use packmaster_proto::control::{GenerationRecord, Member, NodeReport};
     use packmaster_proto::replication::Position;
 
     use super::*;
     use crate::admin::view::LastBeat;
+    use crate::types::NodeId;
 
     /// Three nodes in generation 3, each with the files of generations 1 and 2.
     fn view() -> ClusterView {
@@ -326,9 +329,9 @@ mod tests {
             };
             view.heard.insert(NodeId(id), LastBeat { beat, age_ms: 5 });
             let name = format!("n{id}");
-            view.state.members.push(Member { id, name, ..Default::default() });
+            view.sketch().members.push(Member { id, name, ..Default::default() });
             let record = GenerationRecord { number: id, cut_seq: 10 * id, ..Default::default() };
-            view.state.generations.push(record);
+            view.sketch().generations.push(record);
         }
         view
     }
@@ -396,13 +399,13 @@ mod tests {
     fn the_list_and_the_status_agree_on_what_is_kept_for_a_dead_member() {
         let mut view = view();
         view.heard.remove(&NodeId(3));
-        view.state.settings.insert("keep.bytes".into(), "250".into());
+        view.sketch().settings.insert("keep.bytes".into(), "250".into());
         let listing = generation_listing(&view);
         let why: Vec<&str> =
             listing.nodes[0].generations.iter().map(|kept| kept.why.as_str()).collect();
         assert_eq!(why, ["about to be removed", "needed by n3", "current"]);
         assert_eq!(files_kept_for_lagging_members(&view), None, "that file would be kept anyway");
-        view.state.settings.insert("keep.bytes".into(), "1".into());
+        view.sketch().settings.insert("keep.bytes".into(), "1".into());
         assert!(
             generation_listing(&view).held_back_by.is_empty()
                 && files_kept_for_lagging_members(&view).is_none()

@@ -1,11 +1,9 @@
 //! The history of decisions: when, what, why, who asked for it, and how long clients waited.
 
-use packmaster_proto::control;
-use packmaster_proto::control::ControlState;
 use serde::{Deserialize, Serialize};
 
 use crate::admin::rfc3339;
-use crate::control::DecisionKind;
+use crate::control::{DecisionKind, HistoryEntry, State};
 
 /// `ctl history --output json`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -82,20 +80,20 @@ pub enum DecisionNotFoundError {
 /// All decisions that are kept. With a `number` other than 0, all decisions of that decision's epoch.
 pub fn history(
     cluster: &str,
-    state: &ControlState,
+    state: &State,
     number: u64,
 ) -> Result<History, DecisionNotFoundError> {
-    let kept = &state.history;
+    let kept = Vec::from_iter(state.history());
     let epoch = kept.iter().find(|decision| decision.number == number).map(|found| found.epoch);
     if number != 0 && epoch.is_none() {
-        return Err(decision_not_found(kept, number));
+        return Err(decision_not_found(&kept, number));
     }
     let selected = kept.iter().filter(|decision| number == 0 || Some(decision.epoch) == epoch);
     let decisions = selected.map(|decision| decision_for_output(state, decision)).collect();
     Ok(History { version: 1, cluster: cluster.to_owned(), decisions })
 }
 
-fn decision_not_found(kept: &[control::Decision], number: u64) -> DecisionNotFoundError {
+fn decision_not_found(kept: &[&HistoryEntry], number: u64) -> DecisionNotFoundError {
     match (kept.first(), kept.last()) {
         (Some(first), Some(last)) => {
             DecisionNotFoundError::NotKept { number, first: first.number, last: last.number }
@@ -104,31 +102,29 @@ fn decision_not_found(kept: &[control::Decision], number: u64) -> DecisionNotFou
     }
 }
 
-fn decision_for_output(state: &ControlState, decision: &control::Decision) -> Decision {
-    let member = state.members.iter().find(|member| member.id == decision.node);
-    let node = (decision.node != 0)
-        .then(|| member.map_or_else(|| decision.node.to_string(), |member| member.name.clone()));
+fn decision_for_output(state: &State, decision: &HistoryEntry) -> Decision {
+    let name = |id| state.member(id).map_or_else(|| id.to_string(), |member| member.name.clone());
     let waited_us = Some(decision.clients_waited_us).filter(|&waited| waited != 0);
     Decision {
         number: decision.number,
         time: rfc3339(decision.wall_us),
-        epoch: decision.epoch,
-        what: decision.what.clone(),
+        epoch: decision.epoch.0,
+        what: decision.kind_name.clone(),
         why: decision.why.clone(),
         asked_by: decision.asked_by.clone(),
-        node,
+        node: decision.node.map(name),
         clients_waited_ms: waited_us.map(|waited| waited as f64 / 1000.0),
-        raft_index: Some(decision.index).filter(|index| *index != 0),
+        raft_index: Some(decision.raft_index).filter(|index| *index != 0),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use packmaster_proto::control::Member;
+    use packmaster_proto::control::{self, ControlState, Member};
 
     use super::*;
 
-    fn state() -> ControlState {
+    fn state() -> State {
         let decision = |number, epoch, what: &str, node, waited| control::Decision {
             number,
             epoch,
@@ -140,7 +136,7 @@ mod tests {
             wall_us: 1_700_000_000_000_000,
             clients_waited_us: waited,
         };
-        ControlState {
+        crate::admin::testing::sketched(ControlState {
             members: vec![Member { id: 2, name: "n2".into(), ..Default::default() }],
             history: vec![
                 decision(7, 3, "fence", 0, 0),
@@ -149,7 +145,7 @@ mod tests {
                 decision(10, 4, "pack cancel", 9, 0),
             ],
             ..Default::default()
-        }
+        })
     }
 
     #[test]
@@ -175,7 +171,7 @@ mod tests {
     fn unknown_numbers_are_refused() {
         let why = history("c", &state(), 3).unwrap_err().to_string();
         assert!(why.contains("shows 7 to 10"), "{why}");
-        let why = history("c", &ControlState::default(), 1).unwrap_err().to_string();
+        let why = history("c", &State::default(), 1).unwrap_err().to_string();
         assert!(why.contains("nothing was decided"), "{why}");
     }
 }

@@ -15,11 +15,9 @@ pub(in crate::admin) fn pre_restore_files_to_keep(
     view: &ClusterView,
     beat: &Beat,
 ) -> Vec<PreRestoreFiles> {
-    let restores = view.state.restores.as_ref().map_or(&[][..], |restores| &restores.done);
+    let restores = view.state.finished_restores();
     let reported = view.heard.values().map(|heard| heard.beat.report().released_restore);
-    let record =
-        |number| view.state.generations.iter().find(|known| known.number == number).cloned();
     let released = way_back::newest_released_restore(restores, reported);
     let now_us = trusted_time_for_file_ages_us(view, beat);
-    way_back::pre_restore_files_to_keep(restores, record, released, now_us)
+    way_back::pre_restore_files_to_keep(&view.state, released, now_us)
 }

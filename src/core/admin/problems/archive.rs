@@ -37,9 +37,9 @@ fn advise_reading_archiver_log(facts: &Facts<'_>, archive: &ArchiveStatus, why: 
 /// Seconds since `archive.url` was set. If the history no longer has that decision, it was before the oldest one.
 fn archive_age_s(facts: &Facts<'_>) -> f64 {
     let state = &facts.view.state;
-    let index = state.settings_changed.get(ARCHIVE_URL);
-    let setting = state.history.iter().find(|decision| Some(&decision.index) == index);
-    setting.or(state.history.first()).map_or(0.0, |decision| {
+    let index = state.setting_changed(ARCHIVE_URL);
+    let setting = state.history().find(|decision| decision.raft_index == index);
+    setting.or(state.history().next()).map_or(0.0, |decision| {
         facts.view.now_wall_us.saturating_sub(decision.wall_us) as f64 / 1e6
     })
 }
@@ -103,7 +103,7 @@ pub(super) fn find_archive_lag(facts: &Facts<'_>) -> Vec<Finding> {
 /// The cause and the advice, if the archiver does not get the commits that it should upload.
 fn explain_wait_for_nodes(facts: &Facts<'_>) -> Option<(String, NextStep)> {
     let view = facts.view;
-    let archiver = NodeId(view.state.archiver?.node);
+    let archiver = view.state.archiver()?;
     if view.serving_master().is_none() {
         let advice = facts.advice_or(|_| true, ctl("status --watch", "shows the election"));
         return Some(("Nothing is uploaded while there is no master".to_owned(), advice));
@@ -127,7 +127,7 @@ fn explain_wait_for_nodes(facts: &Facts<'_>) -> Option<(String, NextStep)> {
         // Only what a majority has is uploaded. With durability `local`, clients do not wait for that.
         CatchUp::Current { .. } => {
             let (current, others): (Vec<_>, Vec<_>) =
-                view.voters().into_iter().partition(|id| view.catch_up(*id).is_current());
+                view.state.voters().into_iter().partition(|id| view.catch_up(*id).is_current());
             let mut needed = others.into_iter().filter(|_| current.len() < view.majority());
             needed.find_map(|id| explain_lag(id, "which a majority needs", ""))
         }

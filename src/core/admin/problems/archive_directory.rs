@@ -23,8 +23,8 @@ enum Obstacle {
 
 /// The node's check of the present archive. None for an archive in S3.
 fn reported_archive_access(view: &ClusterView, report: &NodeReport) -> Option<ArchiveDirectory> {
-    let url_changed = view.state.settings_changed.get(ARCHIVE_URL);
-    report.archive_directory.filter(|check| Some(&check.url_changed) == url_changed)
+    let url_changed = view.state.setting_changed(ARCHIVE_URL);
+    report.archive_directory.filter(|check| check.url_changed == url_changed)
 }
 
 fn directory_obstacle(view: &ClusterView, report: &NodeReport) -> Option<Obstacle> {

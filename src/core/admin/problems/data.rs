@@ -1,6 +1,6 @@
 //! Data that is damaged, lost, or not where it should be.
 
-use packmaster_proto::control::{Imported, LostEnd, Member};
+use packmaster_proto::control::{Imported, LostEnd};
 
 use super::nodes::findings_per_member;
 use super::{Facts, Finding, advise_log};
@@ -10,6 +10,7 @@ use crate::admin::model::NodeStatus;
 use crate::admin::status::claims::{
     has_cut_committed_data, has_proxy_seen_loss, has_recent_local_loss, recent_lost_end,
 };
+use crate::control::Member;
 use crate::next_step::{ctl, quoted, run};
 use crate::types::NodeId;
 
@@ -84,7 +85,7 @@ pub(super) fn find_lost_transactions(facts: &Facts<'_>) -> Vec<Finding> {
     let view = facts.view;
     let mut findings = Vec::new();
     if has_recent_local_loss(view) {
-        let count = view.state.lost_transactions;
+        let count = view.state.lost_transaction_count();
         findings.push(Finding::new(
             format!(
                 "Up to {count} acknowledged transactions were LOST so far with durability local."

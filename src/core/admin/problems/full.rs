@@ -43,7 +43,7 @@ pub(super) fn find_large_commit_refused(facts: &Facts<'_>) -> Vec<Finding> {
 fn refused_commits_finding(facts: &Facts<'_>, bytes: u64) -> Finding {
     let text = format!("The master refuses {}.", refused_commits_text(facts.view, bytes));
     let short = facts.view.voters_without_space(bytes);
-    let advice = match short.first().and_then(|id| facts.view.member(*id)) {
+    let advice = match short.first().and_then(|id| facts.view.state.member(*id)) {
         _ if facts.view.are_commits_held_for_pack() => {
             ctl("status --watch", HOW_HELD_COMMITS_RESUME)
         }

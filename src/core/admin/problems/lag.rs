@@ -44,7 +44,7 @@ pub(super) fn find_unready_slaves(facts: &Facts<'_>) -> Vec<Finding> {
             Finding::new(text, advise_on_lag(&name, value)).about(&name).omit_from_summary();
         Some(if matches!(value, CatchUp::FallingBehind(_)) { finding.suggest() } else { finding })
     };
-    view.data_members().filter_map(|member| finding(NodeId(member.id))).collect()
+    view.state.data_members().filter_map(|member| finding(member.id)).collect()
 }
 
 fn advise_on_lag(name: &str, value: CatchUp) -> NextStep {

@@ -8,7 +8,6 @@ use crate::admin::model::NodeStatus;
 use crate::admin::render::glance::recent_latency_ms;
 use crate::admin::render::{format_ms_whole, milliseconds};
 use crate::admin::status::catch_up::awaited_voter;
-use crate::control::DecisionKind;
 use crate::durus::COMMITS_IN_MEMORY;
 use crate::durus::memory::describe_oversized;
 use crate::failover::slow_master::is_recent_handover;
@@ -29,7 +28,7 @@ pub(super) fn find_interrupted_pack(facts: &Facts<'_>) -> Vec<Finding> {
 }
 
 pub(super) fn find_slow_pack(facts: &Facts<'_>) -> Vec<Finding> {
-    let Some(pack) = &facts.view.state.pack else { return Vec::new() };
+    let Some(pack) = facts.view.state.pack() else { return Vec::new() };
     let age_ms = facts.view.now_wall_us.saturating_sub(pack.started_wall_us) / 1000;
     if pack.started_wall_us == 0 || age_ms < SLOW_PACK_THRESHOLD_MS {
         return Vec::new();
@@ -47,7 +46,7 @@ pub(super) fn find_outrun_work(facts: &Facts<'_>) -> Vec<Finding> {
         let outrun = beat
             .outrun
             .as_ref()
-            .filter(|_| awaited != Some(member.id))
+            .filter(|_| awaited != Some(member.id.0))
             .or(beat.report().outruns.first())?;
         let slow_part = CatchUp::measured(beat).backlog().map(|backlog| backlog.slow_part);
         Some(describe_outrun(&member.name, outrun, slow_part).about(&member.name))
@@ -129,9 +128,9 @@ pub(super) fn find_slow_master(facts: &Facts<'_>) -> Vec<Finding> {
 /// The cluster has helped itself, so this is no warning.
 pub(super) fn find_replaced_slow_master(facts: &Facts<'_>) -> Vec<Finding> {
     let view = facts.view;
-    let handover = view.state.history.iter().rfind(|decision| {
+    let handover = view.state.history().rfind(|decision| {
         let age_us = view.now_wall_us.abs_diff(decision.wall_us);
-        is_recent_handover(DecisionKind::of(&decision.what), &decision.asked_by, age_us)
+        is_recent_handover(decision.kind(), &decision.asked_by, age_us)
     });
     Vec::from_iter(handover.map(|decision| {
         let text = format!(

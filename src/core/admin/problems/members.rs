@@ -1,13 +1,13 @@
 //! Who the members are, where they run, and changes of them that wait.
 
 use packmaster_proto::control::member_wait::Cause;
-use packmaster_proto::control::{Member, MemberWait};
+use packmaster_proto::control::{self as pb, MemberWait};
 
 use super::{Facts, Finding, advise_log};
 use crate::admin::advice::{Advice, NodeLocation, advise_asking_another_node, advise_removal};
 use crate::admin::model::words::NodeRole;
 use crate::admin::status::exclusion::cause_sentence;
-use crate::control::Role;
+use crate::control::{Member, Role};
 use crate::next_step::{NextStep, ctl, quoted, run};
 use crate::types::NodeId;
 
@@ -29,9 +29,9 @@ pub(super) fn find_own_exclusion(facts: &Facts<'_>) -> Vec<Finding> {
 pub(super) fn find_outdated_members(facts: &Facts<'_>) -> Vec<Finding> {
     let view = facts.view;
     let master = view.serving_master().filter(|_| view.has_outdated_members());
-    let Some(master) = master.and_then(|id| view.member(id)) else { return Vec::new() };
+    let Some(master) = master.and_then(|id| view.state.member(id)) else { return Vec::new() };
     let name = &master.name;
-    if let Some(Member { name: other, peer, .. }) = view.unknown_member() {
+    if let Some(pb::Member { name: other, peer, .. }) = view.unknown_member() {
         let text = format!(
             "{name} seems to run on an old copy of its directory, since {other} at {peer} knows members that were \
              added later. What clients commit at {name} does NOT reach those members."
@@ -66,12 +66,12 @@ pub(super) fn find_old_copies(facts: &Facts<'_>) -> Vec<Finding> {
         Finding::new(text, facts.advice_about(name)).about(name)
     };
     let of_other_history =
-        facts.view.state.members.iter().filter_map(|member| describe_other_history(facts, member));
+        facts.view.state.members().filter_map(|member| describe_other_history(facts, member));
     facts.view.sole_voter_copies().map(finding).chain(of_other_history).collect()
 }
 
 fn describe_other_history(facts: &Facts<'_>, member: &Member) -> Option<Finding> {
-    let (view, id, name) = (facts.view, NodeId(member.id), &member.name);
+    let (view, id, name) = (facts.view, member.id, &member.name);
     let at = NodeLocation::new(view, member);
     let (cause, advice) = if view.has_other_raft_log(id) {
         let why = format!(
@@ -109,9 +109,8 @@ pub(super) fn find_shared_addresses(facts: &Facts<'_>) -> Vec<Finding> {
         Some(if view.raft_leader.is_some() { finding.advise_first() } else { finding })
     };
     view.state
-        .members
-        .iter()
-        .filter(|member| !view.state.leaving.contains(&member.id))
+        .members()
+        .filter(|member| !view.state.is_leaving(member.id))
         .filter_map(finding)
         .collect()
 }
@@ -126,7 +125,7 @@ pub(super) fn find_shared_host(facts: &Facts<'_>) -> Vec<Finding> {
         "add a voter on another host. Then remove {last}: `packmaster ctl member remove {}`",
         quoted(last)
     );
-    let others = facts.view.raft_voters().len() - voters.len();
+    let others = facts.view.state.raft_voters().len() - voters.len();
     let advice = match facts.status.authority {
         _ if others >= voters.len() => {
             advise_removal(facts.status, last, "the other hosts then have a majority".into())
@@ -141,9 +140,9 @@ pub(super) fn find_waiting_removals(facts: &Facts<'_>) -> Vec<Finding> {
     let view = facts.view;
     let finding = |member: &Member| {
         let node = facts.status.node(&member.name)?;
-        let change = match Role::of(member) {
-            _ if view.state.leaving.contains(&member.id) => "leave the cluster",
-            Some(Role::Learner) if !node.is(NodeRole::Learner) => "become a learner",
+        let change = match member.role {
+            _ if view.state.is_leaving(member.id) => "leave the cluster",
+            Role::Learner if !node.is(NodeRole::Learner) => "become a learner",
             _ => return None,
         };
         let (why, advice) = match view.leaders_report() {
@@ -158,14 +157,13 @@ pub(super) fn find_waiting_removals(facts: &Facts<'_>) -> Vec<Finding> {
                 .about(&node.name),
         )
     };
-    view.state.members.iter().filter_map(finding).collect()
+    view.state.members().filter_map(finding).collect()
 }
 
 /// A node that is silent or catches up shows that in its own state.
 pub(super) fn find_waiting_joins(facts: &Facts<'_>) -> Vec<Finding> {
     let finding = |member: &Member| {
-        let departs = facts.view.state.leaving.contains(&member.id)
-            || Role::of(member) == Some(Role::Learner);
+        let departs = facts.view.state.is_leaving(member.id) || member.role == Role::Learner;
         let wait = reported_wait(facts, member).filter(|wait| {
             !departs && matches!(wait.cause(), Cause::Paused | Cause::Pack | Cause::MasterDamaged)
         })?;
@@ -173,11 +171,11 @@ pub(super) fn find_waiting_joins(facts: &Facts<'_>) -> Vec<Finding> {
         let text = format!("{} waits to become a voter, {why}.", member.name);
         Some(Finding::new(text, advice).about(&member.name))
     };
-    facts.view.state.members.iter().filter_map(finding).collect()
+    facts.view.state.members().filter_map(finding).collect()
 }
 
 fn reported_wait<'a>(facts: &Facts<'a>, member: &Member) -> Option<&'a MemberWait> {
-    facts.view.leaders_report()?.member_waits.iter().find(|wait| wait.node == member.id)
+    facts.view.leaders_report()?.member_waits.iter().find(|wait| wait.node == member.id.0)
 }
 
 /// The end of the sentence about a member that waits, and the advice.

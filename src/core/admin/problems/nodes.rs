@@ -111,7 +111,7 @@ pub(super) fn find_paused_failover(facts: &Facts<'_>) -> Vec<Finding> {
     let advice = match facts.view.mastership() {
         _ if facts.status.paused => Advice::Resume,
         Some(elect) if facts.view.is_failover_paused() => {
-            Advice::ResumeNode { name: facts.view.name(NodeId(elect.master)) }
+            Advice::ResumeNode { name: facts.view.name(elect.master) }
         }
         _ => return Vec::new(),
     };

@@ -2,7 +2,6 @@
 
 use super::{Facts, Finding};
 use crate::admin::render::format_ms_whole;
-use crate::control::State;
 use crate::next_step::ctl;
 use crate::policy::failed_packs::FailedPacks;
 
@@ -11,8 +10,7 @@ pub(super) fn find_paused_packs(facts: &Facts<'_>) -> Vec<Finding> {
     let Some(pause) = view.leaders_report().and_then(|report| report.pack_pause) else {
         return Vec::new();
     };
-    let Ok(state) = State::from_protobuf(view.state.clone()) else { return Vec::new() };
-    let failed = FailedPacks::of(&state);
+    let failed = FailedPacks::of(&view.state);
     let work = if pause.is_for_space {
         "Automatic packs and handovers for disk space"
     } else {

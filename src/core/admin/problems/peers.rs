@@ -38,8 +38,8 @@ fn anomalies_from_live_reporters<'a>(
 
 /// A single node that others keep calling may have created its database in place of a lost member.
 pub(super) fn find_unknown_caller(facts: &Facts<'_>) -> Vec<Finding> {
-    let [member] = &facts.view.state.members[..] else { return Vec::new() };
-    let Some(report) = authority::report(facts.view, NodeId(member.id)) else { return Vec::new() };
+    let [member] = Vec::from_iter(facts.view.state.members())[..] else { return Vec::new() };
+    let Some(report) = authority::report(facts.view, member.id) else { return Vec::new() };
     if report.refused_caller.is_empty() {
         return Vec::new();
     }

@@ -1,6 +1,6 @@
 //! Disk space that is low, where the cluster cannot make room by itself.
 
-use packmaster_proto::control::{Beat, Member, RetentionClass};
+use packmaster_proto::control::{Beat, RetentionClass};
 
 use super::{Facts, Finding};
 use crate::admin::advice::{Advice, NodeLocation};
@@ -8,14 +8,13 @@ use crate::admin::listings::generations::oldest_state_if_history_is_short;
 use crate::admin::render::{bytes, format_ms_whole};
 use crate::admin::status::maintenance::rfc3339_whole_seconds;
 use crate::admin::view::ClusterView;
-use crate::control::{ARCHIVE_URL, PACK_ON_LOW_SPACE, State};
+use crate::control::{ARCHIVE_URL, Member, PACK_ON_LOW_SPACE, State};
 use crate::next_step::{NextStep, ctl};
 use crate::policy::commit_space;
 use crate::policy::disk_space::{self, SpaceShortage};
 use crate::policy::failed_packs::FailedPacks;
 use crate::policy::keep::why_was_kept_text;
 use crate::policy::pack_start::{NotForSpace, PackFacts, Purpose, SpaceCause, StartObstacle};
-use crate::types::NodeId;
 
 const DAY_MS: u64 = 86_400_000;
 /// One failure may have been bad luck, and the next attempt follows within seconds.
@@ -23,10 +22,10 @@ const PACK_FAILURES_BEFORE_WARNING: u32 = 2;
 
 /// How much space a node lacks for a pack. None also while it has not measured its disk.
 pub(in crate::admin) fn shortage(view: &ClusterView, member: &Member) -> Option<SpaceShortage> {
-    let id = NodeId(member.id);
+    let id = member.id;
     let beat = view.fresh_beat(id)?;
     let is_reported = disk_space::reported_sizes(beat).is_some();
-    let is_judged = is_reported && !view.is_witness(id) && !is_waiting_for_base(view, beat);
+    let is_judged = is_reported && !view.state.is_witness(id) && !is_waiting_for_base(view, beat);
     disk_space::check(beat).err().filter(|_| is_judged)
 }
 
@@ -83,20 +82,19 @@ fn due_pack_not_starting(view: &ClusterView) -> Option<Finding> {
         beat.pack_space.is_some_and(|it| it.is_pack_due || it.holds_commits || !beat.in_step)
     };
     view.fresh_beats().find(|(_, beat)| may_be_wanted(beat))?;
-    let state = State::from_protobuf(view.state.clone()).ok()?;
-    let facts = PackFacts::new(&state, |id| view.fresh_beat(id));
+    let state = &view.state;
+    let facts = PackFacts::new(state, |id| view.fresh_beat(id));
     let cause = facts.space_cause();
     let is_due = |(_, beat): &(&Member, &Beat)| {
         beat.pack_space.is_some_and(|space| space.is_pack_due) && disk_space::check(beat).is_ok()
     };
     let (member, beat) = match cause {
         Some(SpaceCause::Low(id) | SpaceCause::Behind(id)) => {
-            (view.member(id)?, view.fresh_beat(id)?)
+            (view.state.member(id)?, view.fresh_beat(id)?)
         }
-        None => view
-            .fresh_beats()
-            .filter(|(it, _)| !state.voters().contains(&NodeId(it.id)))
-            .find(is_due)?,
+        None => {
+            view.fresh_beats().filter(|(it, _)| !state.voters().contains(&it.id)).find(is_due)?
+        }
     };
     let (obstacle, advice) =
         match (facts.check_start(Purpose::Pack), facts.check_pack_for_space_is_due()) {
@@ -107,7 +105,7 @@ fn due_pack_not_starting(view: &ClusterView) -> Option<Finding> {
             // Whatever else is in the way has a problem of its own.
             (Err(_), _) => return None,
             (Ok(_), Err(why)) => describe_not_for_space(why),
-            (Ok(_), Ok(_)) => describe_failed_packs(&state)?,
+            (Ok(_), Ok(_)) => describe_failed_packs(state)?,
         };
     let name = &member.name;
     let text = match cause {
@@ -172,7 +170,7 @@ pub(super) fn find_outdated_files_in_the_way(facts: &Facts<'_>) -> Vec<Finding> 
 /// No node has an older file that `keep.generations` or `keep.age` would keep.
 pub(super) fn find_short_history(facts: &Facts<'_>) -> Vec<Finding> {
     let Some(oldest) = oldest_state_if_history_is_short(facts.view) else { return Vec::new() };
-    let has_archive = facts.view.state.settings.contains_key(ARCHIVE_URL);
+    let has_archive = facts.view.state.setting(ARCHIVE_URL).is_some();
     let text = format!(
         "Undo and restore reach back only to seq {}, from the pack that ended at {}. The older files are gone, \
          although keep.generations or keep.age would keep them.{}",

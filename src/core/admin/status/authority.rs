@@ -44,8 +44,8 @@ pub(in crate::admin) fn report(view: &ClusterView, id: NodeId) -> Option<&Enrolm
 
 /// The status of the cluster's own CA. `None` unless a member was set up by `serve` or `join`.
 pub(super) fn authority_status(view: &ClusterView) -> Option<AuthorityStatus> {
-    let all = view.state.members.iter();
-    let members = Vec::from_iter(all.map(|member| (&member.name, report(view, NodeId(member.id)))));
+    let all = view.state.members();
+    let members = Vec::from_iter(all.map(|member| (&member.name, report(view, member.id))));
     let reports = || members.iter().filter_map(|(_, report)| *report);
     let newest = reports().max_by_key(|report| (report.since_s, &report.authority))?;
     let is_of_newest = |report: &&EnrolmentReport| report.authority == newest.authority;

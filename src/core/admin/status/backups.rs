@@ -7,7 +7,6 @@ use crate::admin::render::format_ms_whole;
 use crate::admin::view::ClusterView;
 use crate::admin::{non_empty, rfc3339};
 use crate::control::{ARCHIVE_URL, Settings};
-use crate::types::NodeId;
 
 /// The copies outside of the cluster. They do not change the verdict.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -50,8 +49,8 @@ pub struct ArchiveStatus {
 /// The report of the node that has written the most to the currently configured archive.
 pub(in crate::admin) fn newest_archive_report(view: &ClusterView) -> Option<&ArchiveReport> {
     let reports = view.heard.values().filter_map(|heard| heard.beat.report().archive.as_ref());
-    let present = reports
-        .filter(|report| Some(&report.url_changed) == view.state.settings_changed.get(ARCHIVE_URL));
+    let present =
+        reports.filter(|report| report.url_changed == view.state.setting_changed(ARCHIVE_URL));
     present.max_by_key(|report| (report.generation, report.seq, report.wall_us))
 }
 
@@ -65,7 +64,7 @@ pub(super) fn backup_status(view: &ClusterView) -> Backups {
         (wall_us > 0).then(|| (view.now_wall_us.saturating_sub(wall_us) / 1000) as f64 / 1000.0)
     };
     let backup_us = last_backup_wall_us(view);
-    let archive = view.state.settings.get(ARCHIVE_URL).map(|url| {
+    let archive = view.state.setting(ARCHIVE_URL).map(|url| {
         let mut report = newest_archive_report(view).cloned().unwrap_or_default();
         let is_copy =
             super::authority::report(view, view.own).is_some_and(|own| !own.copy_of.is_empty());
@@ -78,11 +77,11 @@ pub(super) fn backup_status(view: &ClusterView) -> Backups {
             report.first_wall_us = 0;
             report.verified_wall_us = 0;
         }
-        let archiver = view.state.archiver.and_then(|archiver| view.member(NodeId(archiver.node)));
-        let every_ms = Settings::from_texts(&view.state.settings).archive_every_ms;
+        let archiver = view.state.archiver().and_then(|archiver| view.state.member(archiver));
+        let every_ms = Settings::of(&view.state).archive_every_ms;
         let errors = [&report.error, &report.read_error, &report.prune_error];
         ArchiveStatus {
-            url: url.clone(),
+            url: url.to_owned(),
             node: archiver.map(|member| member.name.clone()),
             every_seconds: every_ms as f64 / 1000.0,
             seq: report.seq,

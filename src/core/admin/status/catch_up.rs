@@ -52,18 +52,20 @@ pub(super) fn catch_up_status(view: &ClusterView) -> Vec<CatchUpStatus> {
             slow_part: value.backlog().map(|backlog| backlog.slow_part),
         }
     };
-    view.data_members().map(|member| row(NodeId(member.id))).collect()
+    view.state.data_members().map(|member| row(member.id)).collect()
 }
 
 /// The value of the elected master, or of a node that follows it. Unlike `ClusterView::catch_up`, this also exists
 /// before the master serves, and while a write takes so long that the node counts as failing.
 fn of_follower(view: &ClusterView, id: NodeId) -> Option<CatchUp> {
-    let master = view.mastership().map(|elect| NodeId(elect.master));
-    if view.state.fencing.is_some() || master.is_some_and(|id| view.is_known_to_be_down(id)) {
+    let master = view.mastership().map(|elect| elect.master);
+    if view.state.pending_election().is_some()
+        || master.is_some_and(|id| view.is_known_to_be_down(id))
+    {
         return view.fresh_beat(id).filter(|beat| beat.takes_part).map(of_electing_voter);
     }
     let in_epoch = |id| {
-        view.fresh_beat(id).filter(|beat| beat.takes_part && beat.promised == view.state.epoch)
+        view.fresh_beat(id).filter(|beat| beat.takes_part && beat.promised == view.state.epoch().0)
     };
     let beat = in_epoch(master?).and(in_epoch(id))?;
     let follows = Some(id) == master || (beat.in_step && view.stalled_from_master(id).is_none());
@@ -85,11 +87,11 @@ fn of_electing_voter(beat: &Beat) -> CatchUp {
 pub(in crate::admin) fn awaited_voter(view: &ClusterView) -> Option<(NodeId, Backlog)> {
     let needed = match view.serving_master().map(|_| view.durability()) {
         Some(Durability::Local) => return None,
-        Some(Durability::All) => view.voters().len(),
+        Some(Durability::All) => view.state.voters().len(),
         Some(Durability::Majority) | None => view.majority(),
     };
     let with_backlog = |id: NodeId| Some((id, of_follower(view, id)?.backlog()));
-    let mut followers = Vec::from_iter(view.voters().into_iter().filter_map(with_backlog));
+    let mut followers = Vec::from_iter(view.state.voters().into_iter().filter_map(with_backlog));
     followers.sort_by_key(|(_, backlog)| backlog.map(|it| it.needs_ms.unwrap_or(u64::MAX)));
     let (id, backlog) = *followers.get(needed.checked_sub(1)?)?;
     (!mutant!(WaitForCatchUpUntold)).then_some((id, backlog?))

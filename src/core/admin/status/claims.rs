@@ -28,7 +28,7 @@ pub(super) fn assess(view: &ClusterView, status: &Status) -> (Claims, Grounds) {
         if status.survives_failures > 0 { hosts::needed_together(view) } else { Vec::new() };
     // A voter that only this node does not hear may still count.
     let hears_all_that_work = members_are_current == Proved
-        && !view.raft_voters().into_iter().any(|id| view.is_heard_only_by_others(id));
+        && !view.state.raft_voters().into_iter().any(|id| view.is_heard_only_by_others(id));
     let survives_failure = match takes_commits {
         Proved if status.survives_failures > 0 && on_one_host.is_empty() => Proved,
         Proved if hears_all_that_work || !on_one_host.is_empty() => Disproved,
@@ -54,8 +54,8 @@ pub(super) fn assess(view: &ClusterView, status: &Status) -> (Claims, Grounds) {
 
 /// Each change of the members is in the logs of a majority, and a leader has them apply it.
 fn members_are_current(view: &ClusterView) -> Certainty {
-    let knows_more = |beat: &Beat| beat.report().members_changed > view.state.members_changed;
-    let voters = view.raft_voters();
+    let knows_more = |beat: &Beat| beat.report().members_changed > view.state.members_changed();
+    let voters = view.state.raft_voters();
     let agreeing = voters.iter().filter(|id| view.takes_part(**id)).count();
     let has_leader = view.raft_leader.is_some_and(|leader| view.takes_part(leader));
     if view.fresh_beats().any(|(_, beat)| knows_more(beat)) || view.has_outdated_members() {
@@ -72,7 +72,7 @@ fn takes_commits(view: &ClusterView, members_are_current: Certainty) -> Certaint
         return Proved;
     }
     let is_state_outdated = members_are_current == Disproved
-        || view.fresh_beats().any(|(_, beat)| beat.in_step && beat.promised > view.state.epoch);
+        || view.fresh_beats().any(|(_, beat)| beat.in_step && beat.promised > view.state.epoch().0);
     let are_stopped = catch_up::awaited_voter(view).is_some()
         || is_master_known_to_wait(view)
         || are_too_few_following(view, members_are_current);
@@ -85,8 +85,9 @@ fn takes_commits(view: &ClusterView, members_are_current: Certainty) -> Certaint
 
 /// Whether a master that a majority still follows reports something that stops commits.
 fn is_master_known_to_wait(view: &ClusterView) -> bool {
-    let has_promised =
-        |id: &NodeId| view.fresh_beat(*id).is_some_and(|beat| beat.promised == view.state.epoch);
+    let has_promised = |id: &NodeId| {
+        view.fresh_beat(*id).is_some_and(|beat| beat.promised == view.state.epoch().0)
+    };
     let master = view.serving_master().and_then(|id| view.beat(id));
     let is_missed = |id: NodeId| {
         master.is_some_and(|beat| beat.report().waits_for.contains(&id.0))
@@ -96,9 +97,9 @@ fn is_master_known_to_wait(view: &ClusterView) -> bool {
         .fresh_beats()
         .any(|(_, beat)| beat.flow.as_ref().is_some_and(|flow| flow.clients_wait));
     let waits_for_all =
-        view.durability() == Durability::All && view.voters().into_iter().any(is_missed);
+        view.durability() == Durability::All && view.state.voters().into_iter().any(is_missed);
     master.is_some()
-        && view.voters().into_iter().filter(has_promised).count() >= view.majority()
+        && view.state.voters().into_iter().filter(has_promised).count() >= view.majority()
         && (waits_for_all
             || (view.is_master_stalled() && do_clients_wait)
             || view.smallest_refused_commit_bytes() == Some(0))
@@ -111,7 +112,7 @@ fn is_stalled(view: &ClusterView, slave: NodeId) -> bool {
 
 /// Whether no master can have enough voters, even if all silent nodes follow it.
 fn are_too_few_following(view: &ClusterView, members_are_current: Certainty) -> bool {
-    let master = view.mastership().map(|elect| NodeId(elect.master));
+    let master = view.mastership().map(|elect| elect.master);
     let has_lost_master = |id: NodeId| {
         master.is_some_and(|master| {
             view.is_known_to_be_down(master)
@@ -128,16 +129,16 @@ fn are_too_few_following(view: &ClusterView, members_are_current: Certainty) -> 
     if view.durability() == Durability::Local && master.is_some_and(may_follow) {
         return false;
     }
-    if members_are_current != Proved && (view.has_witness() || view.state.epoch == 0) {
+    if members_are_current != Proved && (view.state.has_witness() || view.state.epoch().0 == 0) {
         // Any data node may be the only voter: beside a witness, or in the cluster that this node waits to join.
-        return !view.data_members().any(|member| may_follow(NodeId(member.id)));
+        return !view.state.data_members().any(|member| may_follow(member.id));
     }
-    view.voters().into_iter().filter(|id| may_follow(*id)).count() < view.majority()
+    view.state.voters().into_iter().filter(|id| may_follow(*id)).count() < view.majority()
 }
 
 /// Whether this voter answers, and its disk has everything that the voter has ever acknowledged.
 fn has_lost_nothing(view: &ClusterView, id: NodeId) -> bool {
-    let counted_promise = view.state.promises.get(&id.0).copied().unwrap_or(0);
+    let counted_promise = view.state.promise_of(id).0;
     // The heartbeat that announces the promise of the newest epoch may still be on its way.
     let remembers =
         |beat: &Beat| beat.promised > 0 && beat.promised.saturating_add(1) >= counted_promise;
@@ -149,7 +150,7 @@ fn has_lost_nothing(view: &ClusterView, id: NodeId) -> bool {
 
 /// Whether each majority that can have acknowledged a commit has a voter for which `has_all` holds.
 fn meets_every_majority(view: &ClusterView, has_all: impl Fn(NodeId) -> bool) -> bool {
-    view.voters().into_iter().filter(|id| !has_all(*id)).count() < view.majority()
+    view.state.voters().into_iter().filter(|id| !has_all(*id)).count() < view.majority()
 }
 
 /// Whether the disks of the other voters are not needed for what a majority has acknowledged.
@@ -175,12 +176,12 @@ fn data_safety(view: &ClusterView, status: &Status, knows_voters: bool) -> DataS
         return DataSafety::AtRisk;
     }
     let may_have_rival = lone_commits.contains(&None)
-        || view.state.members.iter().any(|member| view.may_have_other_history(NodeId(member.id)));
+        || view.state.members().any(|member| view.may_have_other_history(member.id));
     let is_confirmed = knows_voters && do_running_voters_have_all(view) && !may_have_rival;
     let is_intact = meets_every_majority(view, |id| has_lost_nothing(view, id) && is_undamaged(id));
     let in_sync = view.in_sync_voters().into_iter().filter(is_near).count();
     match (is_confirmed, is_intact) {
-        (true, true) if view.voters().len() == 1 => DataSafety::OneCopy,
+        (true, true) if view.state.voters().len() == 1 => DataSafety::OneCopy,
         (true, true) if in_sync >= view.majority() => DataSafety::OnMajority,
         (true, true) => DataSafety::OnRunningVoters,
         (true, false) => DataSafety::Damaged,
@@ -191,13 +192,12 @@ fn data_safety(view: &ClusterView, status: &Status, knows_voters: bool) -> DataS
 
 /// Whether durability is `local`, or was so for a master that has not shown its file since.
 fn may_master_have_acknowledged_alone(view: &ClusterView) -> bool {
-    let is_missing = |(epoch, master): (&u64, &u64)| {
-        let id = NodeId(*master);
-        let has_reported = view.state.promises.get(master) > Some(epoch)
-            || view.beat(id).is_some_and(|beat| beat.in_step && beat.promised > *epoch);
-        view.member(id).is_some() && !has_reported && !has_lost_nothing(view, id)
+    let is_missing = |(&epoch, &id): (&crate::types::Epoch, &NodeId)| {
+        let has_reported = view.state.promise_of(id) > epoch
+            || view.beat(id).is_some_and(|beat| beat.in_step && beat.promised > epoch.0);
+        view.state.member(id).is_some() && !has_reported && !has_lost_nothing(view, id)
     };
-    view.durability() == Durability::Local || view.state.alone.iter().any(is_missing)
+    view.durability() == Durability::Local || view.state.alone_masters().iter().any(is_missing)
 }
 
 fn is_recent_loss(view: &ClusterView, wall_us: u64) -> bool {
@@ -205,7 +205,7 @@ fn is_recent_loss(view: &ClusterView, wall_us: u64) -> bool {
 }
 
 pub(in crate::admin) fn has_recent_local_loss(view: &ClusterView) -> bool {
-    view.state.losses.iter().any(|loss| is_recent_loss(view, loss.at_wall_us))
+    view.state.losses().any(|loss| is_recent_loss(view, loss.at_wall_us))
 }
 
 pub(in crate::admin) fn has_proxy_seen_loss(view: &ClusterView) -> bool {
@@ -221,7 +221,7 @@ pub(in crate::admin) fn has_cut_committed_data(view: &ClusterView, beat: &Beat) 
 /// The end that a single node's file has lost, unless a restore has followed.
 pub(in crate::admin) fn recent_lost_end(view: &ClusterView, beat: &Beat) -> Option<LostEnd> {
     let lost = beat.report().files.as_ref()?.lost_end?;
-    let last_restore = view.state.restores.as_ref().and_then(|restores| restores.done.last());
+    let last_restore = view.state.last_restore();
     let is_restored = last_restore.is_some_and(|restore| restore.generation > lost.generation);
     (is_recent_loss(view, lost.at_wall_us) && !is_restored).then_some(lost)
 }

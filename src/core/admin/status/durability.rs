@@ -1,6 +1,5 @@
 //! What the setting `durability` means at present: what may be lost, which nodes commits wait for, and what was lost.
 
-use packmaster_proto::control::TailLost;
 use serde::{Deserialize, Serialize};
 
 use crate::admin::rfc3339;
@@ -56,8 +55,8 @@ pub(super) fn durability_status(view: &ClusterView) -> DurabilityStatus {
         only_on_master_ms: master.report().alone_ms,
         waits_for: awaited_voter_names(view, &master.report().waits_for),
         waits_ms: master.report().waits_ms,
-        lost_transactions: view.state.lost_transactions,
-        losses: view.state.losses.iter().map(|lost| loss_status(view, lost)).collect(),
+        lost_transactions: view.state.lost_transaction_count(),
+        losses: view.state.losses().map(|lost| loss_status(view, lost)).collect(),
     }
 }
 
@@ -67,16 +66,16 @@ fn awaited_voter_names(view: &ClusterView, reported: &[u64]) -> Vec<String> {
         return Vec::new();
     }
     let is_awaited = |id: &NodeId| reported.contains(&id.0) || !view.in_step(*id);
-    view.voters().into_iter().filter(is_awaited).map(|id| view.name(id)).collect()
+    view.state.voters().into_iter().filter(is_awaited).map(|id| view.name(id)).collect()
 }
 
-fn loss_status(view: &ClusterView, lost: &TailLost) -> LossStatus {
+fn loss_status(view: &ClusterView, lost: &crate::control::LostTail) -> LossStatus {
     LossStatus {
-        node: view.name(NodeId(lost.node)),
-        epoch: lost.epoch,
-        transactions: lost.transactions,
-        after_seq: lost.after_seq,
-        to_seq: lost.to_seq,
+        node: view.name(lost.node),
+        epoch: lost.epoch.0,
+        transactions: lost.transaction_count,
+        after_seq: lost.last_kept_seq.0,
+        to_seq: lost.last_lost_seq.0,
         kept: lost.kept.clone(),
         at: rfc3339(lost.at_wall_us),
     }

@@ -1,21 +1,22 @@
 //! A node that does not learn what the cluster decides speaks only of itself, and names a node to ask.
 
-use packmaster_proto::control::{Beat, Member, OddityKind, QuarantineCause};
+use packmaster_proto::control::{Beat, OddityKind, QuarantineCause};
 use packmaster_proto::first_clause;
 
 use super::forgotten_promise_text;
 use crate::admin::advice::{is_first_cluster_start, is_replaced_by_rescue};
 use crate::admin::model::{Exclusion, Status};
 use crate::admin::view::ClusterView;
+use crate::control::Member;
 use crate::replication::quorum::majority;
 use crate::types::NodeId;
 
 /// None also while a new cluster waits for its founders, since no node knows more then.
 pub(in crate::admin) fn of_answering_node(view: &ClusterView) -> Option<Exclusion> {
     let own = view.beat(view.own)?;
-    let voters = view.raft_voters();
+    let voters = view.state.raft_voters();
     let refusing = voters.iter().filter(|id| refuses_answering_node(view, **id)).count();
-    let has_others = view.state.members.len() > 1 || own.report().sole_voter_copy.is_some();
+    let has_others = view.state.members().count() > 1 || own.report().sole_voter_copy.is_some();
     if is_replaced_by_rescue(view) {
         Some(Exclusion::ClusterReplaced)
     } else if refusing >= majority(voters.len()) {
@@ -36,7 +37,7 @@ pub(in crate::admin) fn of_answering_node(view: &ClusterView) -> Option<Exclusio
 /// Whether the cluster goes on without the answering node's disk. Certificates that have expired do not count, since
 /// they may part all nodes from each other.
 pub fn is_shut_out(view: &ClusterView) -> bool {
-    let voters = view.raft_voters();
+    let voters = view.state.raft_voters();
     let refuses = |id: &&NodeId| {
         refuses_answering_node(view, **id)
             && view.own_turn_away_cause(**id) == Some(OddityKind::RefusesCertificate)
@@ -70,12 +71,11 @@ pub(super) fn has_heard_of(view: &ClusterView, id: NodeId) -> bool {
 /// A running node that can judge the cluster, if the answering node knows of one.
 pub(in crate::admin) fn node_to_ask(view: &ClusterView) -> Option<&Member> {
     let informed = view.fresh_beats().filter(|(member, beat)| {
-        member.id != view.own.0 && !beat.rejoins && !is_outdated(view, NodeId(member.id), beat)
+        member.id != view.own && !beat.rejoins && !is_outdated(view, member.id, beat)
     });
     let best =
-        informed.max_by_key(|(member, beat)| (beat.raft_leader == member.id, beat.raft_applied));
-    let refusing =
-        || view.state.members.iter().find(|member| refuses_answering_node(view, NodeId(member.id)));
+        informed.max_by_key(|(member, beat)| (beat.raft_leader == member.id.0, beat.raft_applied));
+    let refusing = || view.state.members().find(|member| refuses_answering_node(view, member.id));
     let later_member = view.later_members.first().filter(|_| !mutant!(LaterMemberUnnamed));
     best.map(|(member, _)| member)
         .or_else(refusing)

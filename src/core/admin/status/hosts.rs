@@ -21,7 +21,7 @@ struct Location<'a> {
 /// all voters have the same host.
 pub(super) fn needed_together(view: &ClusterView) -> Vec<NodeId> {
     let locations =
-        Vec::from_iter(view.raft_voters().into_iter().filter_map(|id| location(view, id)));
+        Vec::from_iter(view.state.raft_voters().into_iter().filter_map(|id| location(view, id)));
     let kernels = BTreeSet::from_iter(locations.iter().filter_map(|at| Some(at.process?.kernel)));
     let share_host = |one: &Location<'_>, other: &Location<'_>| match one.process.zip(other.process)
     {
@@ -39,7 +39,7 @@ pub(super) fn needed_together(view: &ClusterView) -> Vec<NodeId> {
 }
 
 fn location(view: &ClusterView, id: NodeId) -> Option<Location<'_>> {
-    let (host, _) = view.member(id)?.peer.rsplit_once(':')?;
+    let (host, _) = view.state.member(id)?.peer.rsplit_once(':')?;
     let address = if host.starts_with("127.") || host == "[::1]" { "localhost" } else { host };
     let process = view.fresh_beat(id).and_then(|beat| beat.report().process.as_ref());
     Some(Location { id, address, process: process.filter(|process| process.kernel != 0) })

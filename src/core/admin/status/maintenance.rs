@@ -91,11 +91,14 @@ pub(in crate::admin) fn add_resume_and_undrain_advice(
     let mut add = |is_urgent: bool, advice| {
         all_advice.insert(if is_urgent { 0 } else { all_advice.len() }, advice)
     };
-    if view.state.paused {
+    if view.state.paused() {
         add(blocks, Advice::Resume);
     }
     for id in view.state.maintenance().paused.keys() {
-        add(blocks && master == Some(*id), Advice::ResumeNode { name: view.name(NodeId(*id)) });
+        add(
+            blocks && master == Some(NodeId(*id)),
+            Advice::ResumeNode { name: view.name(NodeId(*id)) },
+        );
     }
     for id in view.state.maintenance().drained.keys() {
         add(false, Advice::UndoDrain { name: view.name(NodeId(*id)) });

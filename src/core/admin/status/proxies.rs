@@ -64,7 +64,8 @@ fn newest_reports(view: &ClusterView) -> impl Iterator<Item = (&ProxyReport, &St
     let mut reports = Vec::new();
     for (member, beat) in view.fresh_beats() {
         let reported = beat.report().proxies.iter();
-        let enrolled = reported.filter(|proxy| view.state.proxies.contains_key(&proxy.id));
+        let enrolled =
+            reported.filter(|proxy| view.state.enrolled(crate::types::BootId(proxy.id)).is_some());
         reports.extend(enrolled.map(|proxy| (proxy, &member.name)));
     }
     // The node that a proxy has left may still report it.
@@ -97,7 +98,7 @@ pub(super) fn proxies_status(view: &ClusterView) -> ProxiesStatus {
     let strays: BTreeSet<_> =
         view.fresh_beats().flat_map(|(_, beat)| &beat.report().stray_proxies).collect();
     ProxiesStatus {
-        silent: view.state.proxies.len() - connected.len(),
+        silent: view.state.proxies().len() - connected.len(),
         connected,
         of_other_cluster: strays.into_iter().cloned().collect(),
     }

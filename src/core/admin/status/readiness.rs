@@ -87,12 +87,12 @@ pub enum ReadinessFailure {
 }
 
 pub(super) fn readiness_inputs(view: &ClusterView) -> ReadinessInputs {
-    let is_built = view.state.pack.as_ref().is_some_and(|pack| !pack.ready.is_empty());
+    let is_built = view.state.pack().is_some_and(|pack| !pack.ready.is_empty());
     // The Raft leader's clock dated the generation, and may differ from ours by more than a switch takes. Try both.
     let clocks = [Some(view.now_wall_us), raft_leader_wall_us(view)];
-    let is_new = view.state.generations.last().is_some_and(|current| {
+    let is_new = view.state.generation().is_some_and(|current| {
         let is_recent = |now_us: u64| current.since_wall_us.abs_diff(now_us) < SWITCH_MS * 1000;
-        current.cut_seq > 0 && clocks.into_iter().flatten().any(is_recent)
+        current.cut_seq.0 > 0 && clocks.into_iter().flatten().any(is_recent)
     });
     ReadinessInputs {
         isolation: isolation_reason(view),
@@ -103,13 +103,13 @@ pub(super) fn readiness_inputs(view: &ClusterView) -> ReadinessInputs {
 /// Whether the present epoch has begun a packed generation, and its master does not serve yet. This needs no clock.
 fn is_starting_new_generation(view: &ClusterView) -> bool {
     let state = &view.state;
-    let mut of_epoch = state.history.iter().rev().take_while(|entry| entry.epoch == state.epoch);
+    let mut of_epoch = state.history().rev().take_while(|entry| entry.epoch == state.epoch());
     // Raft may report the opening before the master's next heartbeat does.
-    let master = view.mastership().and_then(|elected| view.fresh_beat(NodeId(elected.master)));
+    let master = view.mastership().and_then(|elected| view.fresh_beat(elected.master));
     let is_unreported = master.is_some_and(|beat| !beat.open);
-    (!state.opened || is_unreported)
-        && state.generations.last().is_some_and(|current| current.cut_seq > 0)
-        && of_epoch.any(|entry| DecisionKind::of(&entry.what) == DecisionKind::Generation)
+    (state.opened_seq().is_none() || is_unreported)
+        && state.generation().is_some_and(|current| current.cut_seq.0 > 0)
+        && of_epoch.any(|entry| entry.kind() == DecisionKind::Generation)
 }
 
 /// The present time by the clock of the Raft leader, if that is another node and has reported it.
@@ -125,10 +125,10 @@ pub(crate) fn cut_off_threshold_ms(beat_ms: u64) -> u64 {
 }
 
 fn isolation_reason(view: &ClusterView) -> Option<IsolationReason> {
-    if !view.state.opened || mutant!(CutOffStaysReady) {
+    if view.state.opened_seq().is_none() || mutant!(CutOffStaysReady) {
         return None;
     }
-    let master = NodeId(view.mastership()?.master);
+    let master = view.mastership()?.master;
     let limit_ms = cut_off_threshold_ms(view.beat_ms);
     let hears = |by, of| silence_between_ms(view, by, of).is_some_and(|ms| ms < limit_ms);
     if view.own != master && !(hears(view.own, master) && hears(master, view.own)) {
@@ -145,12 +145,12 @@ fn isolation_reason(view: &ClusterView) -> Option<IsolationReason> {
             *id == master
                 || (hears(master, *id) && (confirms || (view.own != master && !is_recent)))
         };
-        view.voters().into_iter().filter(counts).count() >= view.majority()
+        view.state.voters().into_iter().filter(counts).count() >= view.majority()
     };
     if !has_majority(&|beat| beat.takes_part) || view.is_master_stalled() {
         return Some(IsolationReason::NoMajority);
     }
-    let is_current = has_majority(&|beat| beat.takes_part && beat.promised <= view.state.epoch);
+    let is_current = has_majority(&|beat| beat.takes_part && beat.promised <= view.state.epoch().0);
     (!is_current).then_some(IsolationReason::Superseded)
 }
 

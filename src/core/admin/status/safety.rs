@@ -4,18 +4,18 @@
 //! [`DegradedReason`], and both the verdict and the sentence that explains it are made from these, so they always
 //! agree.
 
-use packmaster_proto::control::{Beat, FenceCommand, Member, Reason};
+use packmaster_proto::control::{Beat, Reason};
 
 use super::certificate::certificate;
 use super::lag::reported_tip;
 use super::{catch_up, durability, exclusion};
 use crate::admin::model::{IfMasterDied, PassedOverCandidate, Verdict};
 use crate::admin::view::ClusterView;
-use crate::control::Role;
+use crate::control::{Member, Role};
 use crate::policy::catch_up::CatchUp;
 use crate::policy::eligible::{
-    CandidateRank, IneligibleReason, best, check_electable, check_promotable, counts,
-    harmful_damage, is_position_compared,
+    CandidateRank, EligibilityFacts, IneligibleReason, agreed_file, best, check_electable,
+    check_promotable, counts, harmful_damage, is_position_compared,
 };
 use crate::policy::quorums::{self, VoterCounts};
 use crate::replication::quorum::Durability;
@@ -73,7 +73,7 @@ pub(super) fn can_commit(view: &ClusterView) -> bool {
         |id: NodeId| view.in_step(id) && !broken.contains(&[id.min(master), id.max(master)]);
     let counts =
         |id: &NodeId| follows(*id) || (is_local && view.stalled_from_master(*id).is_some());
-    let has_majority = view.voters().into_iter().filter(counts).count() >= view.majority();
+    let has_majority = view.state.voters().into_iter().filter(counts).count() >= view.majority();
     let is_full = view.smallest_refused_commit_bytes() == Some(0) && !mutant!(FullDisksTakeCommits);
     let commits_stop = commits_wait || view.is_master_stalled() || is_full;
     has_majority && !commits_stop && catch_up::awaited_voter(view).is_none()
@@ -83,7 +83,7 @@ pub(super) fn can_commit(view: &ClusterView) -> bool {
 pub(in crate::admin) fn degraded_reasons(view: &ClusterView) -> Vec<DegradedReason> {
     let mut found = disk_space_degraded_reasons(view);
     found.extend(view.has_outdated_members().then_some(DegradedReason::FormerVoters));
-    for node in view.voters() {
+    for node in view.state.voters() {
         match view.catch_up(node) {
             CatchUp::Current { .. } => {}
             CatchUp::NotFollowing => found.push(DegradedReason::NotInStep(node)),
@@ -92,23 +92,23 @@ pub(in crate::admin) fn degraded_reasons(view: &ClusterView) -> Vec<DegradedReas
     }
     // Members that are to vote, and do not yet.
     let is_awaited = |member: &&Member| {
-        let id = NodeId(member.id);
-        Role::of(member) == Some(Role::Voter)
-            && !view.state.leaving.contains(&member.id)
-            && !view.voters().contains(&id)
+        let id = member.id;
+        member.role == Role::Voter
+            && !view.state.is_leaving(member.id)
+            && !view.state.voters().contains(&id)
     };
-    let awaited = view.state.members.iter().filter(is_awaited).map(|member| NodeId(member.id));
+    let awaited = view.state.members().filter(is_awaited).map(|member| member.id);
     for node in awaited {
         match view.fresh_beat(node) {
             None => found.push(DegradedReason::NotInStep(node)),
-            Some(_) if view.may_drop_data_voters() => found.push(DegradedReason::NotCounted(node)),
+            Some(_) if view.state.may_shrink() => found.push(DegradedReason::NotCounted(node)),
             Some(_) => {}
         }
     }
-    let witnesses = view.raft_voters().into_iter().filter(|id| view.is_witness(*id));
+    let witnesses = view.state.raft_voters().into_iter().filter(|id| view.state.is_witness(*id));
     found.extend(witnesses.filter(|id| !view.in_step(*id)).map(DegradedReason::NotInStep));
     for (member, beat) in view.fresh_beats() {
-        let node = NodeId(member.id);
+        let node = member.id;
         let block_count: u64 = beat.rot.iter().flat_map(|rot| &rot.bad).map(|bad| bad.blocks).sum();
         if block_count > 0 {
             found.push(DegradedReason::Damaged { node, block_count });
@@ -125,7 +125,7 @@ pub(in crate::admin) fn degraded_reasons(view: &ClusterView) -> Vec<DegradedReas
         view.stalled_from_master(one) != Some(other) && view.stalled_from_master(other) != Some(one)
     };
     found.extend(view.broken_links().into_iter().filter(is_new).map(DegradedReason::BrokenLink));
-    if view.state.members.len() > 1 {
+    if view.state.members().count() > 1 {
         if view.raft_leader.is_none() {
             found.push(DegradedReason::NoRaftLeader);
         }
@@ -143,11 +143,11 @@ pub(in crate::admin) fn is_lag_all_that_is_wrong(view: &ClusterView) -> bool {
 
 fn disk_space_degraded_reasons(view: &ClusterView) -> Vec<DegradedReason> {
     let refused = view.smallest_refused_commit_bytes().map(DegradedReason::LargeCommitsRefused);
-    let witnesses = view.raft_voters().into_iter().filter(|id| view.is_witness(*id));
+    let witnesses = view.state.raft_voters().into_iter().filter(|id| view.state.is_witness(*id));
     let is_short = |id: &NodeId| {
         view.in_step(*id) && view.beat(*id).is_some_and(|beat| !beat.failing.is_empty())
     };
-    let short = view.voters().into_iter().chain(witnesses).filter(is_short);
+    let short = view.state.voters().into_iter().chain(witnesses).filter(is_short);
     refused.into_iter().chain(short.map(DegradedReason::ShortOfSpace)).collect()
 }
 
@@ -177,42 +177,43 @@ pub(super) fn spare_voters_without(view: &ClusterView, failed: &[NodeId]) -> Opt
     let is_near = |id: &&NodeId| is_current(**id) && !full.contains(id);
     let near = in_step.iter().filter(is_near).count();
     // The worst case: the nodes that could replace the master fail first.
-    let members = in_step.iter().filter_map(|id| view.member(*id));
+    let members = in_step.iter().filter_map(|id| view.state.member(*id));
     let heirs = members.filter(|member| check_eligible(view, member).is_ok());
-    let raft =
-        VoterCounts::count(&view.raft_voters(), |id| view.takes_part(*id) && !failed.contains(id));
-    let data = VoterCounts { total: view.voters().len(), working: near };
-    let spare = quorums::tolerated_failures(raft, data, view.may_drop_data_voters())?;
+    let raft = VoterCounts::count(&view.state.raft_voters(), |id| {
+        view.takes_part(*id) && !failed.contains(id)
+    });
+    let data = VoterCounts { total: view.state.voters().len(), working: near };
+    let spare = quorums::tolerated_failures(raft, data, view.state.may_shrink())?;
     // At worst, a broken link is like the failure of one of its ends.
     let spare = spare.saturating_sub(view.broken_links().len());
     Some(spare.min(heirs.count().checked_sub(1)?))
 }
 
 pub(super) fn check_eligible(view: &ClusterView, member: &Member) -> Result<(), IneligibleReason> {
-    let beat = view.fresh_beat(NodeId(member.id)).ok_or(IneligibleReason::Silent)?;
-    check_promotable(&view.eligibility_facts(member), beat)
+    let beat = view.fresh_beat(member.id).ok_or(IneligibleReason::Silent)?;
+    check_promotable(&EligibilityFacts::of_member(member, &view.state), beat)
 }
 
 /// Predicts the next election from the newest heartbeats: the present one if an epoch is fenced, and otherwise the one
 /// after the master's death. Heartbeats do not say how far a damaged file went, nor whether a disk still writes. So an
 /// election can find a winner where this finds none, and it can take longer.
 pub(super) fn predict_failover(view: &ClusterView) -> IfMasterDied {
-    let master = view.mastership().map(|elect| NodeId(elect.master));
+    let master = view.mastership().map(|elect| elect.master);
     let reports = counted_election_reports(view, master);
     let greatest =
         reports.iter().flatten().map(|(_, beat)| sort_key(beat)).max().unwrap_or_default();
     let mut candidates = Vec::new();
     let mut others = Vec::new();
     let passed_over = |id, why| PassedOverCandidate { name: view.name(id), why };
-    for member in view.state.members.iter().filter(|member| Some(NodeId(member.id)) != master) {
-        let beat = view.fresh_beat(NodeId(member.id)).ok_or(IneligibleReason::Silent);
-        let facts = view.eligibility_facts(member);
+    for member in view.state.members().filter(|member| Some(member.id) != master) {
+        let beat = view.fresh_beat(member.id).ok_or(IneligibleReason::Silent);
+        let facts = EligibilityFacts::of_member(member, &view.state);
         match beat.and_then(|beat| check_electable(&facts, beat).map(|()| beat)) {
             Ok(beat) if !beat.takes_part => {
-                others.push(passed_over(NodeId(member.id), "it does not take part yet".to_owned()))
+                others.push(passed_over(member.id, "it does not take part yet".to_owned()))
             }
             Ok(beat) => candidates.push(candidate_rank(view, member, beat, greatest)),
-            Err(why) => others.push(passed_over(NodeId(member.id), why.to_string())),
+            Err(why) => others.push(passed_over(member.id, why.to_string())),
         }
     }
     let won = best(&candidates, next_election_reason(view));
@@ -248,7 +249,7 @@ pub(super) fn predict_failover(view: &ClusterView) -> IfMasterDied {
 /// Whether broken links leave no node that reaches a majority in Raft.
 fn is_raft_partitioned_without(view: &ClusterView, master: Option<NodeId>) -> bool {
     let broken = view.broken_links();
-    let all = view.raft_voters();
+    let all = view.state.raft_voters();
     let left = || all.iter().copied().filter(|id| Some(*id) != master && view.takes_part(*id));
     let reaches = |one: NodeId| {
         left().filter(|other| !broken.contains(&[one.min(*other), one.max(*other)])).count()
@@ -263,13 +264,12 @@ fn counted_election_reports(
     master: Option<NodeId>,
 ) -> Option<Vec<(NodeId, &Beat)>> {
     let votes = |id: &NodeId| Some(*id) != master && view.takes_part(*id);
-    let voters = view.voters().into_iter().filter(votes);
+    let voters = view.state.voters().into_iter().filter(votes);
     let fresh = voters.filter_map(|id| Some((id, view.fresh_beat(id)?)));
-    let all: Vec<_> =
-        fresh.filter(|(_, beat)| counts(beat, view.agreed_generation_and_base())).collect();
+    let all: Vec<_> = fresh.filter(|(_, beat)| counts(beat, agreed_file(&view.state))).collect();
     let sound: Vec<_> =
         all.iter().copied().filter(|(_, beat)| harmful_damage(beat).is_none()).collect();
-    let raft = VoterCounts::count(&view.raft_voters(), votes);
+    let raft = VoterCounts::count(&view.state.raft_voters(), votes);
     if 2 * raft.working <= raft.total || mutant!(SuccessorDenied) {
         return None;
     }
@@ -286,7 +286,7 @@ fn sort_key(beat: &Beat) -> (Epoch, Seq) {
 }
 
 fn next_election_reason(view: &ClusterView) -> Reason {
-    view.state.fencing.as_ref().map_or(Reason::MasterDead, FenceCommand::reason)
+    view.state.pending_election().map_or(Reason::MasterDead, |fence| fence.reason)
 }
 
 fn candidate_rank(
@@ -295,18 +295,18 @@ fn candidate_rank(
     beat: &Beat,
     greatest: (Epoch, Seq),
 ) -> CandidateRank {
-    let fence = view.state.fencing.as_ref();
+    let fence = view.state.pending_election();
     let reason = next_election_reason(view);
-    let requested = fence.is_some_and(|fence| fence.target == member.id);
+    let requested = fence.is_some_and(|fence| fence.target == Some(member.id));
     let is_failing = !beat.failing.is_empty();
     let is_compared = is_position_compared(reason, requested, is_failing);
     CandidateRank {
-        node: NodeId(member.id),
+        node: member.id,
         epoch_and_seq: if is_compared { sort_key(beat) } else { greatest },
         is_failing,
         requested,
         priority: member.priority,
-        is_master: view.state.mastership.as_ref().is_some_and(|elect| elect.master == member.id),
+        is_master: view.state.mastership().is_some_and(|elect| elect.master == member.id),
         is_last_resort: false,
     }
     .with_maintenance(view.state.maintenance())

@@ -99,7 +99,9 @@ impl Summary<'_> {
             DataSafety::Unconfirmed if status.epoch == 0 => {
                 "If this cluster has run before, keep its old disks."
             }
-            DataSafety::Unconfirmed if self.view.voters().len() == 1 && status.nodes.len() > 1 => {
+            DataSafety::Unconfirmed
+                if self.view.state.voters().len() == 1 && status.nodes.len() > 1 =>
+            {
                 "There is no second copy: all data depends on the disk of the last master."
             }
             DataSafety::Unconfirmed => {
@@ -157,7 +159,7 @@ fn postponed_election_sentence(view: &ClusterView, status: &Status) -> Option<St
     if !view.is_master_stalled() || view.is_failover_paused() {
         return None;
     }
-    let others = Vec::from_iter(view.voters().into_iter().filter(|id| *id != master));
+    let others = Vec::from_iter(view.state.voters().into_iter().filter(|id| *id != master));
     let can_work = |node: &&NodeStatus| {
         node.eligible
             && node.id != master.0
@@ -378,16 +380,16 @@ fn unavailable_summary(summary: &Summary<'_>) -> (&'static str, String) {
 fn no_quorum_summary(summary: &Summary<'_>) -> String {
     let Summary { view, status, claims, .. } = *summary;
     let state = &view.state;
-    let why = match (state.fencing.as_ref().map(|fence| fence.epoch), view.mastership()) {
+    let why = match (state.pending_election().map(|fence| fence.epoch), view.mastership()) {
         (Some(epoch), _) => {
             format!("the election for epoch {epoch} has begun, and no master is elected yet")
         }
         (None, None) => why_no_first_election(status),
-        (None, Some(elect)) => why_master_cannot_commit(view, NodeId(elect.master)),
+        (None, Some(elect)) => why_master_cannot_commit(view, elect.master),
     };
     let leader = view.raft_leader.and_then(|id| view.fresh_beat(id));
     let blocked = leader.map(|beat| beat.no_election.as_str());
-    let blocked = blocked.filter(|why| !why.is_empty() && state.fencing.is_some());
+    let blocked = blocked.filter(|why| !why.is_empty() && state.pending_election().is_some());
     let is_rebasing = |node: &&NodeStatus| {
         node.answering && node.is_data_voter() && node.generation < status.generation_number()
     };
@@ -399,7 +401,7 @@ fn no_quorum_summary(summary: &Summary<'_>) -> String {
     let rebasing = Vec::from_iter(status.nodes.iter().filter(is_rebasing).map(with_time));
     let why = match blocked {
         Some(blocked) => format!("{why}, since {blocked}"),
-        None if state.fencing.is_some() && !rebasing.is_empty() => format!(
+        None if state.pending_election().is_some() && !rebasing.is_empty() => format!(
             "{why}. It continues by itself when {} has rebased onto the current generation",
             rebasing.join(" or ")
         ),
@@ -448,7 +450,7 @@ fn why_master_cannot_commit(view: &ClusterView, master: NodeId) -> String {
     } else {
         let have = view.in_sync_voters().len();
         let need = if view.durability() == Durability::All {
-            view.voters().len()
+            view.state.voters().len()
         } else {
             view.majority()
         };

@@ -1,8 +1,9 @@
 //! Tests of situations that an administrator meets.
 
 use packmaster_proto::control::{
-    BadBlocks, CertificateReport, Disbelief, Elect, FenceCommand, NodeReport, OddBuild, OddityKind,
-    PackProgress, PackSeal, Process, Quarantine, QuarantineCause,
+    BadBlocks, CertificateReport, Disbelief, Elect, FenceCommand, GenerationRecord, Member,
+    NodeReport, OddBuild, OddityKind, PackProgress, PackSeal, PackState, Process, Quarantine,
+    QuarantineCause,
 };
 use packmaster_proto::replication::{Position, Tip};
 
@@ -69,11 +70,11 @@ fn cluster(count: u64) -> ClusterView {
         now_wall_us: beat(100).report().tip_wall_us,
         ..Default::default()
     };
-    view.state.members = members.collect();
-    view.state.generations = vec![current];
-    view.state.mastership = Some(elect);
-    view.state.opened = true;
-    view.state.epoch = 7;
+    view.sketch().members = members.collect();
+    view.sketch().generations = vec![current];
+    view.sketch().mastership = Some(elect);
+    view.sketch().opened = true;
+    view.sketch().epoch = 7;
     view.heard =
         (1..=count).map(|id| (NodeId(id), LastBeat { beat: beat(100), age_ms: 12 })).collect();
     edit(&mut view, 1).open = true;
@@ -127,9 +128,9 @@ fn all_in_step_is_healthy() {
 #[test]
 fn the_first_line_names_learners_that_are_not_in_step() {
     let mut view = cluster(5);
-    view.state.mastership.as_mut().unwrap().voters.truncate(3);
-    view.state.raft_voters = vec![1, 2, 3];
-    view.state.members[3..].iter_mut().for_each(|member| member.role = "learner".into());
+    view.sketch().mastership.as_mut().unwrap().voters.truncate(3);
+    view.sketch().raft_voters = vec![1, 2, 3];
+    view.sketch().members[3..].iter_mut().for_each(|member| member.role = "learner".into());
     let summary = status(&view).summary;
     assert!(summary.contains("all nodes are in sync") && !summary.contains("learner"), "{summary}");
     silence(&mut view, 5);
@@ -236,21 +237,21 @@ fn a_master_without_its_majority_is_unavailable() {
 #[test]
 fn phases_of_an_election_are_distinguished() {
     let mut view = cluster(3);
-    view.state.opened = false;
+    view.sketch().opened = false;
     edit(&mut view, 1).open = false;
     let told = status(&view);
     assert_eq!((told.phase, told.verdict), (ElectionPhaseStatus::Elected, Verdict::Unavailable));
     assert!(told.summary.contains("does not take commits yet"), "{}", told.summary);
 
-    view.state.fencing = Some(FenceCommand { epoch: 8, ..Default::default() });
-    view.state.epoch = 8;
+    view.sketch().fencing = Some(FenceCommand { epoch: 8, ..Default::default() });
+    view.sketch().epoch = 8;
     let told = status(&view);
     assert_eq!((told.phase, told.epoch), (ElectionPhaseStatus::Fencing, 8));
     assert!(told.summary.contains("the election for epoch 8 has begun"), "{}", told.summary);
     assert_eq!(told.node("n1").unwrap().role, "slave", "fenced out");
 
-    view.state.fencing = None;
-    view.state.mastership = None;
+    view.sketch().fencing = None;
+    view.sketch().mastership = None;
     let told = status(&view);
     assert_eq!(told.phase, ElectionPhaseStatus::None);
     assert!(told.summary.contains("no master was elected yet"), "{}", told.summary);
@@ -314,7 +315,7 @@ fn the_greatest_position_wins_then_the_priority() {
     assert_eq!(lag.transactions, 2);
 
     let mut view = cluster(3);
-    view.state.members[2].priority = 5;
+    view.sketch().members[2].priority = 5;
     let told = status(&view);
     assert_eq!(told.if_master_died.winner.as_deref(), Some("n3"));
     assert!(told.next[0].contains("ctl promote n3"), "{:?}", told.next);
@@ -335,8 +336,8 @@ fn lag_has_transactions_bytes_and_seconds() {
 #[test]
 fn no_node_takes_over_if_only_the_master_may_be_master() {
     let mut view = cluster(3);
-    view.state.members[1].may_be_master = false;
-    view.state.members[2].may_be_master = false;
+    view.sketch().members[1].may_be_master = false;
+    view.sketch().members[2].may_be_master = false;
     let status = status(&view);
     assert_eq!((status.verdict, status.survives_failures), (Verdict::Healthy, 0));
     assert_eq!(status.if_master_died.winner, None);
@@ -376,8 +377,8 @@ fn local_durability_shows_the_possible_loss() {
 #[test]
 fn losses_are_shown_with_the_file_that_has_the_data() {
     let mut view = cluster(3);
-    view.state.lost_transactions = 4;
-    view.state.losses = vec![packmaster_proto::control::TailLost {
+    view.sketch().lost_transactions = 4;
+    view.sketch().losses = vec![packmaster_proto::control::TailLost {
         node: 3,
         epoch: 5,
         transactions: 4,
@@ -430,7 +431,7 @@ fn durability_all_stops_at_the_next_failure() {
 #[test]
 fn pause_stands_out() {
     let mut view = cluster(3);
-    view.state.paused = true;
+    view.sketch().paused = true;
     let status = status(&view);
     assert!(status.summary.starts_with("PAUSED"), "{}", status.summary);
     assert_eq!((status.verdict, status.survives_failures), (Verdict::Degraded, 0));
@@ -459,7 +460,7 @@ fn a_pack_is_shown_by_node() {
         ready: vec![3],
         ..Default::default()
     };
-    view.state.pack = Some(pack);
+    view.sketch().pack = Some(pack);
     let progress =
         PackProgress { generation: 3, phase: "build".into(), permille: 413, ..Default::default() };
     edit(&mut view, 2).pack = Some(progress.clone());
@@ -489,7 +490,7 @@ fn a_pack_is_shown_by_node() {
 fn a_node_whose_base_was_outvoted_is_named() {
     let mut view = cluster(3);
     let base_hash = vec![0xcd; 20].into();
-    view.state.odd_builds = vec![OddBuild { node: 3, generation: 2, base_hash, wall_us: 1 }];
+    view.sketch().odd_builds = vec![OddBuild { node: 3, generation: 2, base_hash, wall_us: 1 }];
     let status = status(&view);
     let told = status.node("n3").unwrap().odd_build.as_deref().unwrap();
     assert!(told.starts_with("for generation 2 it built base cdcd"), "{told}");
@@ -795,7 +796,7 @@ mod steps;
 fn new_nodes_are_not_said_to_have_lost_their_votes() {
     let says_lost = |promised_by_n3| {
         let mut view = cluster(3);
-        (view.state.mastership, view.state.opened, view.state.epoch) = (None, false, 0);
+        (view.sketch().mastership, view.sketch().opened, view.sketch().epoch) = (None, false, 0);
         view.raft_leader = None;
         view.own = NodeId(3);
         for (id, heard) in &mut view.heard {

@@ -2,12 +2,10 @@
 //!
 //! A release travels with the heartbeats. If all nodes restart before a file is removed, it is only kept longer.
 
-use packmaster_proto::control::GenerationRecord;
 use serde::{Deserialize, Serialize};
 
 use crate::node::state::Context;
 use crate::policy::way_back::{self, PreRestoreFiles};
-use crate::types::Generation;
 
 /// Which pre-restore states an administrator has asked this node to release.
 #[derive(Default, Serialize, Deserialize)]
@@ -28,13 +26,7 @@ pub fn kept_pre_restore_files(cx: &Context) -> Vec<PreRestoreFiles> {
     if mutant!(WayBackRemoved) {
         return Vec::new();
     }
-    let record = |number| {
-        let known = cx.control.generation_record(Generation(number))?;
-        let since_wall_us = known.since_wall_us;
-        Some(GenerationRecord { cut_seq: known.cut_seq.0, since_wall_us, ..Default::default() })
-    };
-    let restores = cx.control.finished_restores();
-    way_back::pre_restore_files_to_keep(restores, record, released(cx), cx.clock.wall_us_for_ages())
+    way_back::pre_restore_files_to_keep(&cx.control, released(cx), cx.clock.wall_us_for_ages())
 }
 
 /// Releases the pre-restore states that this node keeps. Returns the answer for the administrator.

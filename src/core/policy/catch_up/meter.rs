@@ -170,7 +170,7 @@ impl CatchUpMeter {
         (self.observed_at, self.pace_ms) = (now, self.pace.needs_ms(gap_bytes));
         let writing = disk.filter(|_| waits_for_disk);
         self.backlog = self.measure_backlog(goal, writing.map(|disk| disk.step_bytes), now);
-        let currency = self.next_standing(self.backlog.as_ref(), gap_bytes, now);
+        let currency = self.next_currency(self.backlog.as_ref(), gap_bytes, now);
         if seen.is_some() || currency != Currency::Current {
             self.currency = currency;
         }
@@ -262,7 +262,7 @@ impl CatchUpMeter {
         scaled(stored_bytes, 1000, last.at.since_ms(first.at).max(1))
     }
 
-    fn next_standing(
+    fn next_currency(
         &self,
         backlog: Option<&CatchUpReport>,
         unstored_bytes: u64,

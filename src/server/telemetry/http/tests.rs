@@ -92,8 +92,8 @@ async fn balancers_wait_for_a_switch_of_generations_but_not_for_ever() {
         let asked = std::cell::Cell::new(0);
         let ask = |request: AdminRequest| {
             let mut view = view(1);
-            view.state.generations.push(GenerationRecord { cut_seq: 9, ..Default::default() });
-            view.state.opened = asked.replace(asked.get() + 1) >= closed_answers;
+            view.sketch().generations.push(GenerationRecord { cut_seq: 9, ..Default::default() });
+            view.sketch().opened = asked.replace(asked.get() + 1) >= closed_answers;
             std::future::ready(status_reply(request.id, &view))
         };
         assert_eq!(judge_with_retries(ask, is_master).await.unwrap().is_ok(), is_yes);

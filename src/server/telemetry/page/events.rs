@@ -180,7 +180,10 @@ mod tests {
             ..control::Decision::default()
         };
         let kinds = [RestoreStart, Fence, Elect, Generation, Restore, Opened, Fence, Elect, Opened];
-        let state = ControlState { history: kinds.map(entry).into(), ..ControlState::default() };
+        let state = packmaster_core::admin::testing::sketched(ControlState {
+            history: kinds.map(entry).into(),
+            ..ControlState::default()
+        });
         let events = events_in_history(&history("shop", &state, 0).unwrap());
         let titles = Vec::from_iter(events.iter().map(|event| event.title.as_str()));
         assert_eq!(titles, ["Earlier state restored", "A master elected"]);

@@ -14,7 +14,7 @@ fn page(decisions: &[(&str, &str)]) -> StatusPageContent {
     let mut view = view(2);
     for (number, (what, why)) in (1..).zip(decisions) {
         let (what, why, asked_by) = (what.to_string(), why.to_string(), "automatic".into());
-        view.state.history.push(Decision {
+        view.sketch().history.push(Decision {
             number,
             what,
             why,

@@ -196,7 +196,7 @@ mod tests {
         let mut view = ClusterView::default();
         let member =
             |id| Member { id, name: format!("n{id}"), role: "voter".into(), ..Default::default() };
-        view.state.members = (1..=7).map(member).collect();
+        view.sketch().members = (1..=7).map(member).collect();
         let status = Some(packmaster_core::admin::status::status(&view));
         ScreenState {
             status,

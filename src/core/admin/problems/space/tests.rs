@@ -6,6 +6,7 @@ use super::*;
 use crate::admin::status::status;
 use crate::admin::view::LastBeat;
 use crate::failover::fixture::ControllerFixture;
+use crate::types::NodeId;
 
 const MIB: u64 = 1 << 20;
 
@@ -36,7 +37,7 @@ fn report(fixture: &mut ControllerFixture, id: u64) -> &mut SpaceReport {
 fn codes(fixture: &ControllerFixture) -> Vec<String> {
     let heard =
         fixture.beats.iter().map(|(id, beat)| (*id, LastBeat { beat: beat.clone(), age_ms: 0 }));
-    let state = fixture.state.to_protobuf();
+    let state = fixture.state.clone();
     let view =
         ClusterView { own: NodeId(1), state, heard: heard.collect(), ..ClusterView::default() };
     let codes = status(&view).problems.into_iter().map(|problem| problem.code);

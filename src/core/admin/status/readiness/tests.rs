@@ -12,12 +12,17 @@ fn cluster(count: u64) -> ClusterView {
         ClusterView { own: NodeId(1), silence_ms: 500, beat_ms: 50, ..Default::default() };
     for id in 1..=count {
         let role = "voter".to_owned();
-        view.state.members.push(Member { id, name: format!("n{id}"), role, ..Default::default() });
+        view.sketch().members.push(Member {
+            id,
+            name: format!("n{id}"),
+            role,
+            ..Default::default()
+        });
         let beat = Beat { open: id == 1, in_step: true, takes_part: true, ..Default::default() };
         view.heard.insert(NodeId(id), LastBeat { beat, age_ms: 0 });
     }
-    view.state.mastership = Some(Elect { master: 1, ..Default::default() });
-    view.state.opened = true;
+    view.sketch().mastership = Some(Elect { master: 1, ..Default::default() });
+    view.sketch().opened = true;
     view
 }
 
@@ -72,10 +77,10 @@ fn only_the_election_of_a_pack_is_waited_for() {
         is_ready(&status).unwrap_err().is_passing(&status)
     };
     let mut view = cluster(2);
-    view.state.generations.push(GenerationRecord { cut_seq: 9, ..Default::default() });
+    view.sketch().generations.push(GenerationRecord { cut_seq: 9, ..Default::default() });
     heard(&mut view, 2).age_ms = CUT_OFF_MS;
     assert!(!is_passing(&view), "it is cut off");
-    view.state.opened = false;
+    view.sketch().opened = false;
     assert!(is_passing(&view));
     view.now_wall_us = SWITCH_MS * 1000;
     assert!(!is_passing(&view), "the pack is long over");
@@ -86,7 +91,7 @@ fn a_switch_is_dated_by_the_leaders_clock_whatever_ours_has_shown() {
     const HOUR_US: u64 = 3_600_000_000;
     let mut view = cluster(2);
     let generation = GenerationRecord { cut_seq: 9, since_wall_us: HOUR_US, ..Default::default() };
-    view.state.generations.push(generation);
+    view.sketch().generations.push(generation);
     (view.raft_leader, view.now_wall_us) = (Some(NodeId(2)), 2 * HOUR_US);
     heard(&mut view, 2).age_ms = 0;
     let report = heard(&mut view, 2).beat.report_mut();

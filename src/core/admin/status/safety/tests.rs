@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use packmaster_proto::control::{BadBlocks, ControlState, Elect, GenerationRecord, Rot};
+use packmaster_proto::control::{
+    BadBlocks, ControlState, Elect, FenceCommand, GenerationRecord, Rot,
+};
 use packmaster_proto::replication::{Position, Tip};
 use prost::Message;
 
@@ -58,7 +60,7 @@ fn beat(dice: &mut Dice) -> Beat {
 /// Node 1 was elected in epoch 7. In every second situation the next epoch is fenced already.
 fn situation(dice: &mut Dice) -> ClusterView {
     let nodes = [3, 4, 5][dice.below(3) as usize];
-    let member = |id: u64| Member {
+    let member = |id: u64| packmaster_proto::control::Member {
         id,
         name: format!("n{id}"),
         role: "voter".into(),
@@ -66,7 +68,7 @@ fn situation(dice: &mut Dice) -> ClusterView {
         priority: dice.below(3) as i64,
         ..Default::default()
     };
-    let members: Vec<Member> = (1..=nodes).map(member).collect();
+    let members = (1..=nodes).map(member).collect();
     let base_hash = BASE.to_vec().into();
     let generation = GenerationRecord { number: 2, base_hash, ..Default::default() };
     let elect = Elect {
@@ -106,7 +108,12 @@ fn situation(dice: &mut Dice) -> ClusterView {
         (NodeId(id), LastBeat { beat: beat(dice), age_ms })
     };
     let heard = (1..=nodes).map(heard).collect();
-    ClusterView { state, heard, silence_ms: 500, ..Default::default() }
+    ClusterView {
+        state: crate::admin::testing::sketched(state),
+        heard,
+        silence_ms: 500,
+        ..Default::default()
+    }
 }
 
 /// What the node of this heartbeat would report.
@@ -128,18 +135,18 @@ fn report(member: &Member, beat: &Beat) -> VoterPositionReport {
 
 /// The name of the node that the voters elect. If no epoch is fenced, the master dies first.
 fn elected(view: &ClusterView) -> Option<String> {
-    let mut state = view.state.clone();
-    let dead = view.state.fencing.is_none().then_some(1);
+    let mut state = view.state.to_protobuf();
+    let dead = view.state.pending_election().is_none().then_some(1);
     if dead.is_some() {
         let reason = Reason::MasterDead.into();
         state.fencing = Some(FenceCommand { epoch: 8, reason, ..Default::default() });
         state.epoch = 8;
     }
     let state = State::decode(&state.encode_to_vec()).expect("a possible state");
-    let answering = view.state.members.iter().filter(|member| Some(member.id) != dead);
+    let answering = view.state.members().filter(|member| Some(member.id.0) != dead);
     let reports = answering.filter_map(|member| {
-        let heard = &view.heard[&NodeId(member.id)];
-        (heard.age_ms < view.silence_ms).then(|| (NodeId(member.id), report(member, &heard.beat)))
+        let heard = &view.heard[&member.id];
+        (heard.age_ms < view.silence_ms).then(|| (member.id, report(member, &heard.beat)))
     });
     let reports: BTreeMap<NodeId, VoterPositionReport> = reports.collect();
     match decide_election(&state, state.pending_election().expect("fenced"), &reports, true) {

@@ -71,8 +71,8 @@ fn the_number_of_missing_transactions_says_nothing() {
 #[test]
 fn the_first_line_of_a_healthy_cluster_names_a_learner_that_catches_up() {
     let mut view = cluster(4);
-    view.state.members[3].role = "learner".into();
-    view.state.mastership.as_mut().unwrap().voters.pop();
+    view.sketch().members[3].role = "learner".into();
+    view.sketch().mastership.as_mut().unwrap().voters.pop();
     lag(&mut view, 4);
     let told = status(&view);
     let expected = "Healthy: n1 is master, but n4 is catching up (25.0 MiB, about 33 s).";
@@ -106,20 +106,21 @@ fn commits_that_wait_for_a_voter_are_told_with_the_time_left() {
     let setups: [fn(&mut ClusterView); 4] = [
         |view| {
             silence(view, 1);
-            (view.state.mastership, view.state.opened) = (None, false);
-            view.state.fencing = Some(FenceCommand { epoch: 8, ..Default::default() });
+            (view.sketch().mastership, view.sketch().opened) = (None, false);
+            view.sketch().fencing = Some(FenceCommand { epoch: 8, ..Default::default() });
             (edit(view, 3).in_step, edit(view, 3).written_seq) = (false, 101);
         },
         |view| silence(view, 1),
         |view| view.durability = "all".into(),
         |view| {
             silence(view, 1);
-            (view.state.opened, edit(view, 2).open, edit(view, 2).in_step) = (false, false, false);
+            (view.sketch().opened, edit(view, 2).open, edit(view, 2).in_step) =
+                (false, false, false);
         },
     ];
     for set_up in setups {
         let mut view = cluster(3);
-        view.state.mastership.as_mut().unwrap().master = 2;
+        view.sketch().mastership.as_mut().unwrap().master = 2;
         (edit(&mut view, 1).open, edit(&mut view, 2).open) = (false, true);
         set_up(&mut view);
         lag(&mut view, 3);

@@ -16,7 +16,7 @@ fn problem_text(view: &ClusterView, code: &str) -> Option<String> {
 
 fn on_hosts(hosts: &[&str]) -> ClusterView {
     let mut view = cluster(hosts.len() as u64);
-    for (member, host) in view.state.members.iter_mut().zip(hosts) {
+    for (member, host) in view.sketch().members.iter_mut().zip(hosts) {
         member.peer = format!("{host}:{}", 3970 + member.id);
     }
     view
@@ -77,7 +77,8 @@ fn silence_proves_nothing_and_closed_ports_prove_only_that_commits_wait() {
 #[test]
 fn of_two_members_with_one_address_the_older_is_to_be_removed() {
     let mut view = cluster(4);
-    view.state.members[3].peer = view.state.members[2].peer.clone();
+    let peer = view.sketch().members[2].peer.clone();
+    view.sketch().members[3].peer = peer;
     silence(&mut view, 3);
     view.accepting.insert(NodeId(3));
     assert!(problem_text(&view, "address_shared").unwrap().starts_with("n3 and n4"));
@@ -89,7 +90,7 @@ fn of_two_members_with_one_address_the_older_is_to_be_removed() {
 #[test]
 fn a_waiting_removal_names_its_cause() {
     let mut view = cluster(3);
-    view.state.leaving = vec![2];
+    view.sketch().leaving = vec![2];
     assert_eq!(problem_text(&view, "removal_waiting"), None);
     let leader = view.raft_leader.unwrap().0;
     for (cause, words) in
@@ -114,13 +115,13 @@ fn no_successor_is_promised_that_needs_a_voter_which_takes_no_part() {
 
 #[test]
 fn a_node_without_a_raft_log_lists_only_the_members_that_it_has_heard_of() {
-    use packmaster_proto::control::{ControlState, PeerView};
+    use packmaster_proto::control::PeerView;
 
     use crate::admin::status::status_with_configured_members;
 
     let mut view = cluster(5);
     view.own = NodeId(1);
-    view.state = ControlState { members: view.state.members.clone(), ..ControlState::default() };
+    view.state = crate::control::State::new(view.state.members().cloned());
     view.raft_leader = None;
     view.heard.retain(|id, _| id.0 <= 2);
     *edit(&mut view, 1) = Beat { rejoins: true, ..Beat::default() };

@@ -26,7 +26,7 @@ fn step(events: &mut EventDetector, view: &ClusterView, ms: u64) -> String {
 fn changes_of_state_are_events_unless_they_pass_with_an_election() {
     let (mut events, well) = (EventDetector::new(at(0)), cluster(3));
     let (mut fenced, mut ill) = (well.clone(), well.clone());
-    fenced.state.fencing = Some(FenceCommand::default());
+    fenced.sketch().fencing = Some(FenceCommand::default());
     edit(&mut ill, 3).quarantined = Some("its log is gone".into());
     for (ms, view, wanted) in [
         (0, &well, "role slave"),
@@ -55,9 +55,9 @@ fn each_decision_since_the_start_is_one_event() {
         ("hook", 3, ""),
         ("member added", 3, "member added"),
     ] {
-        view.state.decisions += 1;
-        let number = view.state.decisions;
-        view.state.history.push(Decision {
+        view.sketch().decisions += 1;
+        let number = view.state.decision_count();
+        view.sketch().history.push(Decision {
             number,
             what: what.into(),
             node,

@@ -25,9 +25,9 @@ fn report(view: &mut ClusterView, id: u64) -> &mut NodeReport {
 /// Gives the cluster an archive that is up to date and verified, and returns the report about it.
 fn archive(view: &mut ClusterView) -> &mut ArchiveReport {
     let now_us = view.now_wall_us;
-    view.state.settings.insert(ARCHIVE_URL.into(), "/share/shop".into());
-    view.state.settings_changed.insert(ARCHIVE_URL.into(), 9);
-    view.state.history = vec![Decision { index: 9, wall_us: now_us, ..Default::default() }];
+    view.sketch().settings.insert(ARCHIVE_URL.into(), "/share/shop".into());
+    view.sketch().settings_changed.insert(ARCHIVE_URL.into(), 9);
+    view.sketch().history = vec![Decision { index: 9, wall_us: now_us, ..Default::default() }];
     report(view, 3).archive.insert(ArchiveReport {
         url_changed: 9,
         current_wall_us: now_us,
@@ -123,16 +123,17 @@ const BESIDE_THE_VERDICT: &[(&str, Damage)] = &[
     ("falling_behind", |view| edit(view, 3).outrun = Some(outrun(Chase::PackedFile))),
     ("falling_behind", |view| report(view, 3).outruns = vec![outrun(Chase::Archive)]),
     ("pack_slow", |view| {
-        view.state.pack = Some(PackState { started_wall_us: 1, ..Default::default() })
+        view.sketch().pack = Some(PackState { started_wall_us: 1, ..Default::default() })
     }),
     ("data_file_removed", |view| {
         report(view, 3).files = Some(FilesReport { nameless: "full".into(), ..Default::default() });
     }),
     ("transactions_lost", |view| {
-        view.state.losses = vec![TailLost { at_wall_us: view.now_wall_us, ..Default::default() }];
+        view.sketch().losses =
+            vec![TailLost { at_wall_us: view.now_wall_us, ..Default::default() }];
     }),
     ("learner_not_in_sync", |view| {
-        view.state.members.push(Member { id: 4, role: "learner".into(), ..Default::default() });
+        view.sketch().members.push(Member { id: 4, role: "learner".into(), ..Default::default() });
     }),
     ("duplicate_node", |view| notice(view, OddityKind::Stranger, 0)),
     ("configuration_differs", |view| notice(view, OddityKind::Configuration, 0)),
@@ -182,13 +183,13 @@ fn the_check_fails_and_says_why_although_the_verdict_is_healthy() {
 #[test]
 fn a_verdict_that_is_not_healthy_has_a_problem_that_explains_it() {
     let causes: [(&str, u8, Damage); 8] = [
-        ("unavailable", 2, |view| view.state.fencing = Some(FenceCommand::default())),
+        ("unavailable", 2, |view| view.sketch().fencing = Some(FenceCommand::default())),
         ("node_down", 1, |view| silence(view, 3)),
         ("node_not_in_sync", 1, |view| edit(view, 3).in_step = false),
         ("node_quarantined", 1, |view| edit(view, 3).quarantined = Some("its log is gone".into())),
         ("node_failing", 1, |view| edit(view, 3).failing = "its disk hangs".into()),
         ("no_raft_leader", 1, |view| view.raft_leader = None),
-        ("failover_paused", 1, |view| view.state.paused = true),
+        ("failover_paused", 1, |view| view.sketch().paused = true),
         ("certificate_invalid", 1, |view| report(view, 3).certificate = Some(Default::default())),
     ];
     for (code, exit_status, cause) in causes {
@@ -212,7 +213,7 @@ fn the_check_succeeds_if_nobody_has_to_act() {
         |view| notice(view, OddityKind::Number, 0),
         |view| {
             troubled_proxy(view, Cause::Silent);
-            view.state.proxies.insert(5, 1);
+            view.sketch().proxies.insert(5, 1);
             let other = packmaster_proto::control::ProxyReport {
                 id: 5,
                 name: "web2".into(),
@@ -233,8 +234,8 @@ fn the_check_succeeds_if_nobody_has_to_act() {
 fn a_notice_ends_with_its_cause() {
     let mut view = cluster(3);
     notice(&mut view, OddityKind::Stranger, 60_000);
-    view.state.lost_transactions = 4;
-    view.state.losses =
+    view.sketch().lost_transactions = 4;
+    view.sketch().losses =
         vec![TailLost { at_wall_us: view.now_wall_us - 2 * HOUR_US, ..Default::default() }];
     archive(&mut view).gap = "between 1 and 2".into();
     assert_eq!(status(&view).summary, status(&cluster(3)).summary);
@@ -272,7 +273,7 @@ fn hooks_learn_of_a_problem_that_lasts_and_of_its_end() {
     let mut failing = cluster(3);
     archive(&mut failing).error = "refused".into();
     let mut fenced = cluster(3);
-    fenced.state.fencing = Some(FenceCommand::default());
+    fenced.sketch().fencing = Some(FenceCommand::default());
     let mut detector = EventDetector::default();
     for (second, view, wanted) in [
         (0, &failing, ""),
@@ -352,7 +353,7 @@ fn the_advice_about_an_archive_directory_depends_on_what_all_nodes_find() {
         assert_eq!(printed.is_empty(), advice.is_empty(), "{found:?}: {printed}");
 
         // What a node has found at a former path says nothing about the present one.
-        view.state.settings_changed.insert(ARCHIVE_URL.into(), 10);
+        view.sketch().settings_changed.insert(ARCHIVE_URL.into(), 10);
         assert!(!codes(&view).contains(&"archive_not_shared".to_owned()));
     }
 }
@@ -383,7 +384,7 @@ fn an_archive_that_is_behind_names_the_slow_part() {
     let explained = |lagging: &[u64], waits_for_disk| {
         let mut view = cluster(3);
         archive(&mut view).current_wall_us -= HOUR_US;
-        view.state.archiver = Some(Archiver { node: 3, index: 9 });
+        view.sketch().archiver = Some(Archiver { node: 3, index: 9 });
         let report = CatchUpReport { is_behind: true, waits_for_disk, ..Default::default() };
         lagging.iter().for_each(|id| edit(&mut view, *id).catch_up = Some(report));
         let mut problems = status(&view).problems.into_iter();

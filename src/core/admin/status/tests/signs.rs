@@ -22,10 +22,10 @@ fn the_clock_that_differs_from_most_is_named() {
 fn a_failed_pack_is_named_and_a_cancelled_one_is_not() {
     for (asked_by, lines) in [("automatic", 1), ("ann", 0)] {
         let mut view = cluster(3);
-        view.state.history.push(Default::default());
-        let last = &mut view.state.history[0];
-        (last.what, last.asked_by, last.wall_us) =
-            ("pack cancel".into(), asked_by.into(), view.now_wall_us);
+        let (what, asked_by, wall_us) = ("pack cancel".into(), asked_by.into(), view.now_wall_us);
+        let cancel =
+            packmaster_proto::control::Decision { what, asked_by, wall_us, ..Default::default() };
+        view.sketch().history.push(cancel);
         assert_eq!(status(&view).next.len(), lines);
     }
 }

@@ -51,7 +51,7 @@ fn the_headline_names_the_host_and_is_not_repeated() {
 fn an_election_that_waits_for_a_rebase_says_so() {
     let mut view = cluster(3);
     silence(&mut view, 1);
-    view.state.fencing = Some(FenceCommand::default());
+    view.sketch().fencing = Some(FenceCommand::default());
     edit(&mut view, 3).position.as_mut().unwrap().generation = 1;
     let Status { summary, next, .. } = status(&view);
     assert!(summary.contains("It continues by itself when n3 has rebased"), "{summary}");

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminReply, AdminRequest};
-use packmaster_proto::control::{Beat, ControlState, OddityKind, PeerView};
+use packmaster_proto::control::{Beat, OddityKind, PeerView};
 use prost::Message;
 
 use crate::admin::listings::config;
@@ -32,13 +32,12 @@ pub(super) fn answer_here(request: &AdminRequest, own: &Beat, cx: &Context) -> O
             Some(AdminReply { data, ..reply_with_status(request.id, status) })
         }
         Some(Verb::History(history)) => {
-            let state = cx.control.to_protobuf();
-            Some(history_reply(request.id, &cx.setup.cluster, &state, history.number))
+            Some(history_reply(request.id, &cx.setup.cluster, &cx.control, history.number))
         }
         Some(Verb::ConfigShow(_)) => {
             let cluster = &cx.setup.cluster;
             let keep = cx.setup.keep_generations;
-            Some(data_reply(request.id, &config::show(cluster, &cx.control.to_protobuf(), keep)))
+            Some(data_reply(request.id, &config::show(cluster, &cx.control, keep)))
         }
         Some(Verb::Generations(_)) => {
             Some(data_reply(request.id, &generation_listing(&cluster_view(own, cx))))
@@ -59,7 +58,7 @@ pub fn cluster_view(own: &Beat, cx: &Context) -> ClusterView {
         cluster: cx.setup.cluster.clone(),
         own: me,
         durability: cx.settings.durability.name().to_string(),
-        state: cx.control.to_protobuf(),
+        state: cx.control.clone(),
         raft_leader: present_raft_leader(cx),
         silence_ms: cx.setup.timing.silence_ms,
         beat_ms: cx.setup.timing.beat_ms,
@@ -105,9 +104,10 @@ pub fn cluster_view(own: &Beat, cx: &Context) -> ClusterView {
     view.own_disk_is_strange = led.any(|last| last.beat.views.iter().any(is_strange));
     let newcomers = cx.members.join_candidates().values();
     let asking = newcomers.filter(|(_, heard)| cx.now.since_ms(*heard) < NEWCOMER_MS);
-    view.later_members = cx.members.later_members().cloned().collect();
+    view.later_members =
+        cx.members.later_members().filter_map(crate::control::Member::from_message).collect();
     view.newcomers = asking.map(|(member, _)| member.clone()).collect();
-    view.newcomers.retain(|member| view.later_members.iter().all(|later| later.id != member.id));
+    view.newcomers.retain(|member| view.later_members.iter().all(|later| later.id.0 != member.id));
     let moved = members_at_new_addresses(cx).filter(|(_, moved)| !moved.is_proved_by_certificate);
     view.moved = moved.map(|(member, moved)| (member.id, moved.peer.clone())).collect();
     view.duplicate_addresses.clone_from(cx.members.duplicate_process_addresses());
@@ -138,8 +138,9 @@ fn with_lone_commits(received: &Beat, cx: &Context) -> Beat {
 /// A disk that is not admitted yet gets no Raft log, so by its own state the cluster would have no master.
 fn adopt_state_of_leader(view: &mut ClusterView) {
     let sent_by = |id: &NodeId| {
-        let state = ControlState::decode(view.fresh_beat(*id)?.report().state_for_new_disk.clone());
-        Some((*id, state.ok().filter(|state| state.epoch > 0)?))
+        let state =
+            crate::control::State::decode(&view.fresh_beat(*id)?.report().state_for_new_disk);
+        Some((*id, state.ok().filter(|state| state.epoch().0 > 0)?))
     };
     let Some((leader, state)) = view.heard.keys().find_map(sent_by) else { return };
     view.state = state;
