@@ -623,10 +623,14 @@ mod tests {
             let mut node = Node::new(&mut Script::new(&[id, life.moments.len() as u8 - 1]));
             node.machine.settle();
             node.look();
+            let before = node.whole().links.len();
             let append = append(&node, |_, append| append.boot = 4711);
             for nth in 0..2 {
                 let from = node.peer(nth);
                 node.says(from, Kind::Append(append.clone()));
+                node.machine.settle();
+                node.look();
+                assert_eq!(node.whole().links.len(), before, "node {id} has stored it");
             }
             node.end();
         }

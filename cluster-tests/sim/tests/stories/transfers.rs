@@ -16,7 +16,7 @@ const LARGE_BYTES: usize = 10_000_000 / SCALE as usize;
 const SLOW: u64 = mb(1);
 
 scenario!(
-    #[seeds(2, may_miss = 0)]
+    #[seeds(3, may_miss = 0)]
     fn a_commit_crosses_the_slow_uplink_of_a_proxy_once(setup: &mut Setup) {
         let (cluster, client) = start_with_proxy_at_slave(setup);
         cluster.slow_down(PROXY, Part::Uplink, SLOW);
@@ -25,7 +25,7 @@ scenario!(
 );
 
 scenario!(
-    #[seeds(2, may_miss = 0)]
+    #[seeds(3, may_miss = 0)]
     fn a_proxy_stays_with_a_slave_that_passes_its_commit_on_slowly(setup: &mut Setup) {
         let (cluster, client) = start_with_proxy_at_slave(setup);
         cluster.slow_down(NODE_OF_PROXY, Part::Uplink, SLOW);
@@ -35,7 +35,7 @@ scenario!(
 
 scenario!(
     /// The master has the commit, and does not ask for it.
-    #[seeds(2, may_miss = 0)]
+    #[seeds(3, may_miss = 0)]
     fn a_proxy_that_loses_its_node_does_not_repeat_a_large_commit(setup: &mut Setup) {
         let (cluster, client) = start_with_proxy_at_slave(setup);
         cluster.hold(MessageKind::Acks);
@@ -51,7 +51,7 @@ scenario!(
 );
 
 scenario!(
-    #[seeds(2, may_miss = 0)]
+    #[seeds(3, may_miss = 0)]
     fn a_client_waits_while_its_commit_reaches_the_slaves(setup: &mut Setup) {
         let cluster = setup.with_speeds().with_wait_limit(seconds(6)).start_voters(NODES);
         cluster.commit(3);
@@ -65,7 +65,7 @@ scenario!(
 
 scenario!(
     /// The slave has missed a commit and a pack, and each answer takes several seconds.
-    #[seeds(2, may_miss = 0)]
+    #[seeds(3, may_miss = 0)]
     fn a_node_does_not_ask_again_for_what_is_arriving(setup: &mut Setup) {
         let cluster = setup.with_speeds().start_voters(NODES);
         cluster.commit(3);
@@ -95,7 +95,7 @@ scenario!(
 
 scenario!(
     /// The master's probes arrive, but their answers are lost, so the pauses between them have become long.
-    #[seeds(3, may_miss = 0)]
+    #[seeds(6, may_miss = 0)]
     fn a_slave_catches_up_as_soon_as_it_reaches_its_master(setup: &mut Setup) {
         let cluster = setup.start_voters(NODES);
         cluster.commit(3);
