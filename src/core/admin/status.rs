@@ -190,7 +190,7 @@ fn node_status(view: &ClusterView, member: &Member) -> NodeStatus {
         formats: supported_versions(beat),
         addresses: Addresses {
             durus: member.durus.clone(),
-            peer: member.peer.clone(),
+            peer: view.unrecorded_own_peer.as_ref().unwrap_or(&member.peer).clone(),
             http: member.http.clone(),
         },
         answering,

@@ -49,6 +49,8 @@ pub struct ClusterView {
     pub later_members: Vec<Member>,
     /// Members that report that they have moved, with their new addresses. They wait for an administrator.
     pub moved: BTreeMap<NodeId, String>,
+    /// The new peer address of the only member, until Raft has recorded it. The old one may be that of its original.
+    pub unrecorded_own_peer: Option<String>,
     /// For members of which a second process has run beside the first: the peer address of that process.
     pub duplicate_addresses: BTreeMap<NodeId, String>,
     /// The Raft leader; `None` if this node knows of none.

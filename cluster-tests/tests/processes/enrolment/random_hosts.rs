@@ -113,14 +113,6 @@ impl RandomHost {
         self.sites[index].node = Some(start(&mut self.hosts, 0, line));
         let port = self.sites[index].port.to_string();
         self.hosts.type_in(0, &set(&port, &port));
-        // A copy serves before Raft has replaced the address of its original.
-        let peer = format!("127.0.0.1:{}", self.sites[index].port + 1000);
-        let status = format!("packmaster ctl status --node {peer} --output json");
-        cluster_tests::wait::until("the node to record its address", || {
-            let status: serde_json::Value =
-                serde_json::from_str(&self.hosts.attempt(0, &status).ok()?).ok()?;
-            (status["nodes"][0]["addresses"]["peer"] == *peer).then_some(())
-        });
     }
 
     fn check_commands(&mut self, rng: &mut Rng) {

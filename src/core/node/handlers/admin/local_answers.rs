@@ -60,6 +60,7 @@ pub fn cluster_view(own: &Beat, cx: &Context) -> ClusterView {
         durability: cx.settings.durability.name().to_string(),
         state: cx.control.clone(),
         raft_leader: present_raft_leader(cx),
+        unrecorded_own_peer: unrecorded_own_peer(cx),
         silence_ms: cx.setup.timing.silence_ms,
         beat_ms: cx.setup.timing.beat_ms,
         now_wall_us: cx.now.wall_us,
@@ -116,6 +117,12 @@ pub fn cluster_view(own: &Beat, cx: &Context) -> ClusterView {
         adopt_state_of_leader(&mut view);
     }
     view
+}
+
+fn unrecorded_own_peer(cx: &Context) -> Option<String> {
+    let me = cx.control.member(cx.setup.id).filter(|_| cx.control.members().count() == 1)?;
+    let recorded = me.configured.as_ref().map_or(&me.peer, |configured| &configured.peer);
+    (*recorded != cx.setup.me.peer).then(|| cx.setup.me.peer.clone())
 }
 
 /// A learner never campaigns, so its Raft keeps the last leader until there is another one.
