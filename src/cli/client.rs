@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
-pub use failure::Failure;
+pub(crate) use failure::Failure;
 pub(crate) use failure::{refused, require_success, unknown_outcome};
 pub(crate) use frame::{receive, receive_frame_or_eof, send};
 use greeting::GreetingRace;
@@ -110,12 +110,12 @@ impl Client {
         Client { credentials, ..self }
     }
 
-    pub fn credentials(&self) -> &Credentials {
+    pub(crate) fn credentials(&self) -> &Credentials {
         &self.credentials
     }
 
     /// A client that only asks this node.
-    pub fn only(&self, node: &str) -> Client {
+    pub(crate) fn only(&self, node: &str) -> Client {
         let given_socket = self.node_addresses.iter().find(|given| is_unix_socket(given));
         let socket = self.relay_socket.as_ref().or(given_socket);
         let relay_socket = if is_unix_socket(node) { None } else { socket.cloned() };
@@ -208,16 +208,16 @@ impl Client {
     }
 
     /// The user who runs the commands.
-    pub fn asked_by(&self) -> &str {
+    pub(crate) fn asked_by(&self) -> &str {
         &self.asked_by
     }
 
-    pub fn timeout(&self) -> Duration {
+    pub(crate) fn timeout(&self) -> Duration {
         self.timeout
     }
 
     /// Sends a request that changes something, to one node only. A missing answer is an unknown outcome.
-    pub fn change(&self, verb: Verb) -> Result<AdminReply, Failure> {
+    pub(crate) fn change(&self, verb: Verb) -> Result<AdminReply, Failure> {
         require_success(self.send_with_election_retry(verb, true)?)
     }
 
@@ -310,7 +310,7 @@ impl Client {
     }
 
     /// The JSON as the node wrote it, including fields that this version does not know.
-    pub fn raw(&self, verb: Verb) -> Result<serde_json::Value, Failure> {
+    pub(crate) fn raw(&self, verb: Verb) -> Result<serde_json::Value, Failure> {
         self.read(verb)
     }
 
@@ -335,12 +335,6 @@ impl Client {
             }
         }
         Ok(best)
-    }
-
-    /// The statuses of all nodes that answer soon.
-    pub fn statuses(&self) -> Vec<Status> {
-        let replies = self.query_all_nodes(&Verb::Status(STATUS_WITH_ALL_MEMBERS));
-        replies.iter().filter_map(|status| decode_status(status).ok()).collect()
     }
 
     /// The answers of all nodes that answer soon.

@@ -10,14 +10,14 @@ mod hosts;
 mod observe;
 mod operate;
 mod options;
-pub mod recover;
+pub(crate) mod recover;
 
 use std::process::ExitCode;
 use std::time::Duration;
 
 pub use operate::pause::rewrite_pause_node_flag;
 use packmaster_proto::admin::AdminReply;
-pub use packmaster_server::config::OutputFormat;
+pub(crate) use packmaster_server::config::OutputFormat;
 use packmaster_server::errln;
 use packmaster_server::system::print_error_and_fail;
 use serde_json::json;
@@ -27,7 +27,8 @@ use self::observe::{generations, history, log, probe, record, status, support, t
 use self::operate::{config, drain, pack, pause, promote, upgrade, verify};
 use self::options::Options;
 use self::recover::{backup, orphans, rescue, restore, salvage, undo};
-pub use crate::client::{self, Failure};
+pub(crate) use crate::client::Failure;
+pub use crate::client::{self};
 use crate::tools::print;
 
 /// Interval between requests when following something in progress.

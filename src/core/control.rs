@@ -69,10 +69,11 @@ mod state;
 
 pub use apply::{AUTOMATIC, command};
 pub(crate) use apply::{ApplyOutcome, COMMAND_FORMAT, EPOCH_MAX};
-pub use codec::StateError;
+pub(crate) use codec::StateError;
 pub(crate) use codec::decode_fields;
 pub use decision_kind::DecisionKind;
-pub use levels::{COMMAND_LEVEL, INSTALL_NEWER};
+pub use levels::COMMAND_LEVEL;
+pub(crate) use levels::INSTALL_NEWER;
 pub(crate) use levels::{LOW_SPACE_LEVEL, RECOVER_FENCE_COMMAND_LEVEL};
 pub use member_set::check_name;
 pub use members::{MEMBERS_MAX, PROVISIONAL_ID_MIN};
@@ -80,16 +81,15 @@ pub(crate) use pack_obstacle::PackObstacle;
 pub(crate) use proxies::PROXIES_MAX;
 pub(crate) use refusal::CommandRefusal;
 pub(crate) use refusal::NO_MASTER;
-pub use refusal::Refusal;
+pub(crate) use refusal::Refusal;
 pub use requester::Requester;
-pub use rescue::{disk_uuid_after_rescue, is_successor};
+pub use rescue::disk_uuid_after_rescue;
+pub(crate) use rescue::is_successor;
 pub use settings::{
     ARCHIVE, ARCHIVE_RECIPIENT, ARCHIVE_URL, PACK_ON_LOW_SPACE, Settings, check as check_setting,
 };
 pub(crate) use state::{
     BuiltBase, HistoryEntry, LastPackEnd, LostTail, Pack, PackMarkResult, PendingElection,
 };
-pub use state::{
-    ElectionPhase, GenerationRecord, Mastership, Member, MemberConfig, Reason, Role, State,
-    VOTES_MIN,
-};
+pub(crate) use state::{ElectionPhase, Mastership};
+pub use state::{GenerationRecord, Member, Reason, Role, State};

@@ -46,16 +46,15 @@ pub use caches::invalidating::INVALIDATIONS_AT_ONCE;
 pub(crate) use caches::still_cached::RemovedOidsStillCached;
 pub(crate) use commit::{CommitChecker, CommitContext, CommitRequest, CommitVerdict, FinalRefusal};
 pub(crate) use first_root::RootCreationArbiter;
-pub use limits::{
-    COMMAND_MAX, LimitUnit, Limits, ListenerPolicy, TRANSACTION_BYTES_MOST, WAIT_MAX,
-};
+pub(crate) use limits::WAIT_MAX;
+pub use limits::{COMMAND_MAX, LimitUnit, Limits, ListenerPolicy, TRANSACTION_BYTES_MOST};
 pub use memory::COMMITS_IN_MEMORY;
 pub use oids::BLOCK_OIDS_MAX;
 pub(crate) use oids::{
     BLOCK_SESSION_ID, FileOidBounds, OidAllocationOutcome, OidOwnership, OidPool, SessionHost,
     SessionKey,
 };
-pub use reads::snapshots::LostSnapshots;
+pub(crate) use reads::snapshots::LostSnapshots;
 pub(crate) use requests::{
     Announcement, CommitForm, ForwardedCommit, MasterAnswer, RequestToMaster, TurnGrant,
 };

@@ -17,7 +17,7 @@ pub use state::io::{self, Action, Input, PollTiming, lane};
 
 pub(crate) use handlers::clients::startup_queue::StartupQueue;
 pub use handlers::generations::full_start::least_needed_file;
-pub use handlers::generations::names::{file_name, partial_name};
+pub use handlers::generations::names::file_name;
 pub use router::Core;
 pub use start::{StartError, start, start_with, take_file_if_untouched};
 pub use state::local_file::FETCH_BYTES_MAX;

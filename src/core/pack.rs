@@ -45,16 +45,18 @@ mod walk;
 use std::sync::Arc;
 
 pub use blocks::{BLOCK_BYTES, BaseBlockHashes};
-pub use build::{BuildBaseJob, RestoreBuildParams};
+pub use build::BuildBaseJob;
+pub(crate) use build::RestoreBuildParams;
 use bytes::Bytes;
-pub use mark::{MarkJob, MarkResult};
+pub use mark::MarkJob;
+pub(crate) use mark::MarkResult;
 pub(crate) use pace::Chase;
 use pace::FREE_GAIN_FACTOR;
 pub use pace::JobRateLimiter;
 pub(crate) use rechain::{RECHAIN_IO_FACTOR, RechainPass};
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
-pub use verify_blocks::{BlockVerdict, BlockVerifier, HashCheckPlan};
+pub(crate) use verify_blocks::{BlockVerdict, BlockVerifier, HashCheckPlan};
 
 use crate::shelf::damage::reconstruct;
 use crate::shelf::{

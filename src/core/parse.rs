@@ -7,7 +7,7 @@ use time::macros::format_description;
 use time::{Date, Time, UtcOffset};
 
 /// The longest accepted duration. A longer one could overflow when it is added to a time.
-pub const DURATION_MAX: Duration = Duration::from_secs(100 * 365 * 86_400);
+pub(crate) const DURATION_MAX: Duration = Duration::from_secs(100 * 365 * 86_400);
 
 /// Why a text is not understood. The message does not repeat the text.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

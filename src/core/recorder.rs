@@ -23,7 +23,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 pub use describe::task as describe_task;
 pub use disk::recorded;
-pub use replay::{Outcome, Recording, ReplayError, Replayed, StepDescription};
+pub use replay::{Outcome, Recording, Replayed, StepDescription};
 use serde::{Deserialize, Serialize};
 
 use crate::node::{Action, Core, Input, PollTiming};

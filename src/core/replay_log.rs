@@ -30,7 +30,7 @@ thread_local! {
 
 /// Encoded values, up to a limit.
 #[derive(Default)]
-pub struct ReplayLog {
+pub(crate) struct ReplayLog {
     pub bytes: Vec<u8>,
     bytes_max: usize,
     /// A value did not fit, or could not be encoded. The end of `bytes` is useless.
@@ -45,7 +45,7 @@ impl ReplayLog {
         ReplayLog { bytes, bytes_max, is_incomplete: false }
     }
 
-    pub fn append_value<T: Serialize + ?Sized>(&mut self, value: &T) {
+    pub(crate) fn append_value<T: Serialize + ?Sized>(&mut self, value: &T) {
         self.is_incomplete =
             self.is_incomplete || postcard::serialize_with_flavor(value, &mut *self).is_err();
     }

@@ -51,7 +51,7 @@ use crate::storage::DiskError;
 use crate::types::Chain;
 
 /// For a plain file that was compared before: the number of bytes at the end that are compared by their hash.
-pub const TAIL_BYTES: u64 = 1 << 20;
+pub(crate) const TAIL_BYTES: u64 = 1 << 20;
 
 /// A file that a source offers.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

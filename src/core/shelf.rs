@@ -31,39 +31,43 @@ use std::path::Path;
 pub use adopt::{Adopted, adopt};
 pub(crate) use adopt::{VerifiedFile, seal_meta};
 pub(crate) use damage::damage_map::{DamageMap, DamagedTxRange};
-pub use damage::end_tip::end_tip;
+pub(crate) use damage::end_tip::end_tip;
 pub use damage::repair::{Repaired, find_flipped_bit, repair, repair_keeping_torn_tail};
 pub(crate) use damage::suspect_blocks::blocks_covering;
-pub use damage::suspect_blocks::{DamageReportingError, TransactionSpan};
+pub(crate) use damage::suspect_blocks::{DamageReportingError, TransactionSpan};
 pub(crate) use index::index_file::UNFINISHED_INDEX_NAME;
-pub use index::index_file::{INDEX, INDEX_BYTES_MIN, NewlySavedIndex, SavedIndexExtent};
+pub use index::index_file::{INDEX, INDEX_BYTES_MIN};
+pub(crate) use index::index_file::{NewlySavedIndex, SavedIndexExtent};
 pub use index::indexing::IndexWriter;
 pub use index::oid_map::OidMap;
 pub(crate) use index::saved_places::is_unreadable_index_error;
-pub use offset_map::{MAP_HEAD, OffsetMap, OffsetMapLayout, SlotValueGenerator};
+pub(crate) use offset_map::MAP_HEAD;
+pub use offset_map::{OffsetMap, OffsetMapLayout, SlotValueGenerator};
 pub(crate) use open::ShelfLoader;
 pub(crate) use open::blank_file_bytes;
 pub use open::empty_base;
 pub use scan::moment::Moment;
 pub use scan::reader::Reader;
 pub(crate) use scan::reader::hash_file_prefix;
-pub use scan::verify::FileChainVerifier;
+pub(crate) use scan::trailing_zeros;
+pub(crate) use scan::verify::FileChainVerifier;
 pub(crate) use scan::verify::VerifySummary;
 pub use scan::{
     IncrementalSha1, PREFIX, Scan, ScanItem, ScanResult, ScanResumePoint, ScanStepResult, TornTail,
-    trailing_zeros,
 };
 use serde::{Deserialize, Serialize};
 pub(crate) use store::TxOrderViolation;
-pub use store::prefetch::{UncachedReadRequest, UncachedReadResult};
+pub use store::prefetch::UncachedReadRequest;
+pub(crate) use store::prefetch::UncachedReadResult;
 pub use store::record_cache::RECORD_CACHE_BYTES;
 pub use store::{OpenedShelf, Shelf};
+pub(crate) use transaction::TxBuilder;
 pub(crate) use transaction::draft::DraftHasher;
 pub use transaction::draft::TxDraft;
 pub use transaction::{
-    BuiltTx, CHAIN_RECORD_LEN, ChainSoFar, PREAMBLE, ParsedTx, SEAL_RECORD_LEN, SealInfo,
-    TransactionKind, TxBuilder, TxMeta, TxRecordLocation, announced_len, build, check_chain,
-    check_record, parse, parse_chain_record, rechain, refs, split_transactions, verify,
+    CHAIN_RECORD_LEN, ChainSoFar, PREAMBLE, ParsedTx, SEAL_RECORD_LEN, SealInfo, TransactionKind,
+    TxMeta, TxRecordLocation, announced_len, build, check_chain, check_record, parse,
+    parse_chain_record, rechain, refs, split_transactions, verify,
 };
 pub(crate) use transaction::{
     RecordError, TxError, read_be_u64_at, record_pickles, verify_with_computed_chain,

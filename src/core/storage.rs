@@ -44,7 +44,7 @@ pub mod view;
 mod waiting_tasks;
 pub mod whole;
 
-pub use block_table::BlockSums;
+pub(crate) use block_table::BlockSums;
 use table_file::{BadBlocks, DataFileIdentity};
 
 /// Why a disk operation has failed.
@@ -158,7 +158,7 @@ impl From<&'static str> for DiskVerb {
 
 impl DiskError {
     /// Whether a sync has failed. After that, it is not known what is on the medium.
-    pub fn is_failed_sync(&self) -> bool {
+    pub(crate) fn is_failed_sync(&self) -> bool {
         let DiskError::Io { verb, .. } = self else { return false };
         matches!(verb, DiskVerb::SyncFile | DiskVerb::SyncDirectory | DiskVerb::Skipped)
     }
@@ -183,7 +183,7 @@ impl DiskError {
     }
 
     /// Whether the error means that the disk is full or that this user's quota is used up.
-    pub fn is_no_space(&self) -> bool {
+    pub(crate) fn is_no_space(&self) -> bool {
         use std::io::ErrorKind::{QuotaExceeded, StorageFull};
         match self {
             DiskError::NoSpace { .. } => true,

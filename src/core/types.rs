@@ -126,7 +126,7 @@ pub struct CommitId(pub [u8; 16]);
 
 impl BootId {
     /// Makes this id even. Proxies have even ids and nodes odd ones, so that their commit ids cannot collide.
-    pub fn for_proxy(self) -> BootId {
+    pub(crate) fn for_proxy(self) -> BootId {
         BootId(self.0 & !1)
     }
 }

@@ -25,7 +25,7 @@ pub const PROTOCOLS: ProtocolVersionRange = ProtocolVersionRange { oldest: 1, ne
 /// The newest format of a data directory that this program can use, and the one that it writes.
 pub const DIRECTORY_FORMAT: u32 = 1;
 /// The oldest format that this program can use. It is never raised: every release opens what earlier ones have stored.
-pub const OLDEST_DIRECTORY_FORMAT: u32 = 1;
+pub(crate) const OLDEST_DIRECTORY_FORMAT: u32 = 1;
 
 /// An inclusive range of protocol versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -45,7 +45,7 @@ fn update_counters(what: impl FnOnce(&mut StepCostCounters)) {
 }
 
 /// Returns and resets the work of this thread.
-pub fn take_step_cost() -> StepCostCounters {
+pub(crate) fn take_step_cost() -> StepCostCounters {
     DONE.take()
 }
 

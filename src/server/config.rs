@@ -21,7 +21,7 @@ mod ports;
 mod protection;
 mod proxy;
 mod raw;
-pub mod redact;
+pub(crate) mod redact;
 pub mod single;
 mod units;
 
@@ -33,21 +33,24 @@ pub use address::{
 };
 pub use command::{Args, run};
 pub use file::addresses_in;
-pub use hooks::{Hook, HookAction, RawHook};
-pub use host::{HostConfigProblem, HostSystemFiles};
+pub(crate) use hooks::{Hook, HookAction, RawHook};
+pub(crate) use host::HostConfigProblem;
+pub use host::HostSystemFiles;
 pub use join::advertised_address;
-pub use limits::{EXAMPLE, Limits, RawLimits};
-pub use networks::{AllowedNetworksByPort, Networks};
-pub use otlp::Otlp;
+pub(crate) use limits::RawLimits;
+pub use limits::{EXAMPLE, Limits};
+pub(crate) use networks::{AllowedNetworksByPort, Networks};
+pub(crate) use otlp::Otlp;
 use packmaster_core::control;
 use packmaster_core::types::NodeId;
-pub use ports::{HttpAccessRules, Listener};
-pub use proxy::{ProxyConfig, RawProxy};
-pub use raw::{
-    RawAllow, RawConfig, RawCtl, RawHttp, RawListen, RawListener, RawListenerLimits, RawLog,
-    RawMember, RawTiming, RawTls, RawUnix,
-};
-pub use units::{ByteSize, DurationValue, OneOrMore};
+pub(crate) use ports::HttpAccessRules;
+pub use ports::Listener;
+pub(crate) use proxy::ProxyConfig;
+pub use proxy::RawProxy;
+pub(crate) use raw::{RawAllow, RawCtl, RawHttp, RawListener, RawLog, RawUnix};
+pub use raw::{RawConfig, RawListen, RawMember, RawTiming, RawTls};
+pub use units::OneOrMore;
+pub(crate) use units::{ByteSize, DurationValue};
 
 use crate::security::{PemFilePaths, Role};
 

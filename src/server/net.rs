@@ -3,16 +3,16 @@
 //! `certificate` watches its files. `route` finds the address of a peer, `connection` is a connection to it, and
 //! `frame` divides its bytes into messages.
 
-pub mod activation;
-pub mod admission;
+pub(crate) mod activation;
+pub(crate) mod admission;
 pub mod bind;
 pub mod certificate;
 pub(crate) mod commit_frames;
 pub(crate) mod connection;
 pub mod frame;
 pub(crate) mod handshakes;
-pub mod route;
-pub mod sockets;
+pub(crate) mod route;
+pub(crate) mod sockets;
 pub(crate) mod strangers;
 pub(crate) mod tls_port;
 pub(crate) mod unix_socket;
@@ -24,11 +24,11 @@ use crate::security::SecurityError;
 
 pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after a failed `accept`, which is most likely caused by a lack of file descriptors.
-pub const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Why a node or a proxy cannot begin to serve.
 #[derive(Debug, thiserror::Error)]
-pub enum ServeError {
+pub(crate) enum ServeError {
     #[error(transparent)]
     Bind(#[from] bind::BindError),
     #[error("tls: {0}")]

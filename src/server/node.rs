@@ -17,7 +17,7 @@ pub mod init;
 pub mod listen_check;
 pub mod peers;
 pub(crate) mod recording;
-pub mod server;
+pub(crate) mod server;
 mod starting;
 
 pub use command::{Args, run};

@@ -16,7 +16,7 @@ const TEXT_BYTES_MAX: usize = 4 << 20;
 
 /// The index of a value in the reader. References to one value have the same index, so later additions appear in all of
 /// them.
-pub type Id = usize;
+pub(crate) type Id = usize;
 
 enum Value {
     /// A number or the name of an import, as Python writes it.
@@ -250,12 +250,12 @@ impl Reader {
     }
 
     /// Whether a text was read that Python would refuse.
-    pub fn has_invalid_utf8(&self) -> bool {
+    pub(crate) fn has_invalid_utf8(&self) -> bool {
         self.has_invalid_utf8
     }
 
     /// The oids and classes of all references that were read.
-    pub fn references(&self) -> impl Iterator<Item = (u64, Id)> {
+    pub(crate) fn references(&self) -> impl Iterator<Item = (u64, Id)> {
         self.values.iter().filter_map(|value| match value {
             Value::Reference { oid, class } => Some((*oid, *class)),
             _ => None,
@@ -349,7 +349,7 @@ impl Reader {
     // ---- as text ----
 
     /// The value on one line.
-    pub fn format_value(&self, id: Id) -> String {
+    pub(crate) fn format_value(&self, id: Id) -> String {
         let mut text = String::new();
         self.write_value(id, &mut text, 0);
         text

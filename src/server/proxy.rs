@@ -21,7 +21,7 @@ use std::process::ExitCode;
 
 pub use self::join::{join, set_up};
 pub use self::monitor::STATUS_SOCKET_PREFIX;
-pub use self::status::{LocalProxyStatus, local_proxies};
+pub use self::status::local_proxies;
 use crate::config::{
     ConfigError, OneOrMore, OutputFormat, ProxyConfig, RawProxy, RawTls, split_list,
 };

@@ -9,14 +9,14 @@ pub(crate) mod last_signals;
 pub mod process_info;
 pub(crate) mod pulse_clock;
 mod quantum;
-pub mod reactor;
+pub(crate) mod reactor;
 pub(crate) mod readers;
-pub mod run_loop;
+pub(crate) mod run_loop;
 mod second_thread;
 mod share;
 pub(crate) mod startup;
 pub mod systemd;
-pub mod threads;
+pub(crate) mod threads;
 
 use std::time::Duration;
 

@@ -23,7 +23,8 @@ mod survey;
 mod write;
 
 pub use plan::SalvagedFileContent;
-pub use report::{Damage, Loss, Report};
+pub(crate) use report::Loss;
+pub use report::{Damage, Report};
 pub use source::DamagedFileReader;
 
 #[cfg(test)]

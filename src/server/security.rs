@@ -32,16 +32,19 @@ mod words;
 
 use std::path::{Path, PathBuf};
 
-pub use authority::{Authority, DAY, NewCertificate, owner_pem_paths};
+pub(crate) use authority::NewCertificate;
+pub use authority::{Authority, DAY, owner_pem_paths};
 pub use command::{Args, run};
-pub use files::{LoadedTlsCredentials, PemFilePaths};
-pub use guard::{HandshakeError, MaybeTlsStream, PeerCertificate, TransportSecurity};
+pub(crate) use files::LoadedTlsCredentials;
+pub use files::PemFilePaths;
+pub(crate) use guard::{HandshakeError, MaybeTlsStream, PeerCertificate, TransportSecurity};
 pub use identity::{Identity, Role};
-pub use in_use::{CertFilesStamp, ReloadableTlsCredentials};
-pub use permissions::Principal;
-pub use playground::{AdminCertSymlinks, playground_cert_directory};
-pub use port::{AcceptedCallerKind, PortFiles, PortTls};
-pub use records::TlsRecordCodec;
+pub(crate) use in_use::{CertFilesStamp, ReloadableTlsCredentials};
+pub(crate) use permissions::Principal;
+pub use playground::AdminCertSymlinks;
+pub(crate) use playground::playground_cert_directory;
+pub(crate) use port::{AcceptedCallerKind, PortFiles, PortTls};
+pub(crate) use records::TlsRecordCodec;
 pub use revoke::{revoke_removed_member, revoke_replaced_disk_cert};
 pub use tool::{Credentials, Stream, TlsOption};
 pub use words::explain;

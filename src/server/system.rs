@@ -18,7 +18,7 @@ pub fn parent(path: &Path) -> &Path {
 }
 
 /// The cargo profile of this build: `debug`, `release` or `dist`.
-pub const BUILD_PROFILE: &str = env!("PACKMASTER_PROFILE");
+pub(crate) const BUILD_PROFILE: &str = env!("PACKMASTER_PROFILE");
 /// What `--version` prints after the name of the program.
 pub const VERSION_AND_PROFILE: &str =
     concat!(env!("CARGO_PKG_VERSION"), " (", env!("PACKMASTER_PROFILE"), ")");
@@ -34,7 +34,7 @@ pub fn wall_us() -> u64 {
 }
 
 /// Microseconds since the host has booted, including the time in which it was suspended.
-pub fn us_since_boot() -> u64 {
+pub(crate) fn us_since_boot() -> u64 {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
     time.tv_sec as u64 * 1_000_000 + time.tv_nsec as u64 / 1000
 }

@@ -10,16 +10,17 @@ pub mod access;
 pub mod http;
 pub mod log;
 pub mod metrics;
-pub mod monitor;
-pub mod observer;
-pub mod otlp;
+pub(crate) mod monitor;
+pub(crate) mod observer;
+pub(crate) mod otlp;
 mod page;
 pub(crate) mod retry_after;
 #[cfg(test)]
 pub(crate) mod testing;
 mod timeline;
 
-pub use log::{LogReopenTrigger, Logging, TelemetryError, start};
+pub use log::start;
+pub(crate) use log::{LogReopenTrigger, Logging, TelemetryError};
 use packmaster_core::admin::model::Status;
 
 use crate::system::{lock, wall_us};

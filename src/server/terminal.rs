@@ -7,7 +7,7 @@ use std::sync::OnceLock;
 
 /// Escapes control characters, and characters that reorder a line, as JSON does. So JSON keeps its meaning. The
 /// characters in `kept` are not escaped.
-pub fn escaped<'a>(text: &'a str, kept: &[char]) -> Cow<'a, str> {
+pub(crate) fn escaped<'a>(text: &'a str, kept: &[char]) -> Cow<'a, str> {
     let is_unsafe = |c: char| {
         (c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}'))
             && !kept.contains(&c)

@@ -8,7 +8,7 @@ use packmaster_proto::control::Hello;
 use super::{receive, send};
 
 /// A listener that acts as a node in tests.
-pub struct FakeNode {
+pub(crate) struct FakeNode {
     pub address: String,
 }
 
@@ -27,7 +27,7 @@ impl FakeNode {
         FakeNode { address }
     }
 
-    pub fn success_reply(id: u64, message: &str) -> AdminReply {
+    pub(crate) fn success_reply(id: u64, message: &str) -> AdminReply {
         let outcome = Outcome::Done.into();
         AdminReply { id, outcome, message: message.to_owned(), ..AdminReply::default() }
     }
@@ -50,13 +50,13 @@ fn serve(mut stream: TcpStream, answer: &mut impl FnMut(AdminRequest) -> Option<
 }
 
 /// An address on which nothing listens.
-pub fn closed_port() -> String {
+pub(crate) fn closed_port() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     listener.local_addr().unwrap().to_string()
 }
 
 /// An address whose connections the kernel accepts but no process answers, as with a suspended process.
-pub fn stuck_port() -> (TcpListener, String) {
+pub(crate) fn stuck_port() -> (TcpListener, String) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     (listener, address)

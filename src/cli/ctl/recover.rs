@@ -2,7 +2,7 @@
 
 pub(super) mod backup;
 pub(super) mod orphans;
-pub mod rescue;
+pub(crate) mod rescue;
 pub(super) mod restore;
 pub(super) mod salvage;
 pub(super) mod undo;

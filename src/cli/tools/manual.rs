@@ -62,7 +62,7 @@ fn with_example_paragraphs(command: Command) -> Command {
 const WIDTH: usize = 80;
 
 /// Formats the help of a command and of all its subcommands to fit a terminal.
-pub fn with_wrapped_help(command: clap::Command) -> clap::Command {
+pub(crate) fn with_wrapped_help(command: clap::Command) -> clap::Command {
     let after_help = command.get_after_help().map(|text| reflow_help_text(&text.to_string()));
     let command = command.max_term_width(WIDTH).mut_subcommands(with_wrapped_help);
     match after_help {

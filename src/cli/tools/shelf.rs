@@ -35,8 +35,8 @@ pub(crate) mod serve;
 pub(crate) mod verify;
 mod versions;
 
-pub use packmaster_server::config::OutputFormat;
-pub use verify::{FileDiagnosis, SuggestedRemedy, verify_named_file};
+pub(crate) use packmaster_server::config::OutputFormat;
+pub use verify::{SuggestedRemedy, verify_named_file};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\

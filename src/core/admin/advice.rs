@@ -18,7 +18,7 @@ mod node;
 mod signs;
 mod text;
 
-pub use commands::recreate_cluster_command;
+pub(crate) use commands::recreate_cluster_command;
 use lost::{advise_accepting_loss, advise_rescue};
 pub(super) use lost::{is_first_cluster_start, is_replaced_by_rescue};
 pub use members::address_taken_text;

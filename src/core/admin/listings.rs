@@ -3,6 +3,6 @@
 pub mod config;
 pub mod generations;
 pub mod history;
-pub mod new_files;
+pub(crate) mod new_files;
 pub(super) mod past;
 pub mod top;

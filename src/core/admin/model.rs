@@ -16,17 +16,19 @@ mod rebase;
 pub mod sentences;
 pub mod words;
 
-pub use claims::{Certainty, Claims, DataSafety, Exclusion, Grounds};
-pub use integrity::{
-    CorruptionStatus, DamageExaminationStatus, MissingFilesStatus, ScrubStatus, UnrepairedBlocks,
-    VerifiedPosition,
+pub use claims::Certainty;
+pub(crate) use claims::{Claims, DataSafety, Exclusion, Grounds};
+pub use integrity::DamageExaminationStatus;
+pub(crate) use integrity::{
+    CorruptionStatus, MissingFilesStatus, ScrubStatus, UnrepairedBlocks, VerifiedPosition,
 };
+pub(crate) use node::{Addresses, CertificateStatus, Lag};
 pub use node::{
-    Addresses, CertificateStatus, DiskStatus, Lag, NEW_DISK_STATE, NodeAnomalyStatus, NodeStatus,
-    STARTING_REFUSAL, SupportedVersions,
+    DiskStatus, NEW_DISK_STATE, NodeAnomalyStatus, NodeStatus, STARTING_REFUSAL, SupportedVersions,
 };
 pub use pack::{NodePackProgress, PackStatus};
-pub use rebase::{LastRebase, RebaseMethodStatus, RebaseStatus, RunningRebaseStatus};
+pub use rebase::RebaseStatus;
+pub(crate) use rebase::{LastRebase, RebaseMethodStatus, RunningRebaseStatus};
 
 /// `ctl status --output json`, and the HTTP page `/status` of every node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -169,7 +169,7 @@ impl Severity {
     }
 
     /// Whether a problem of this severity makes `status --check` fail.
-    pub fn needs_operator(self) -> bool {
+    pub(crate) fn needs_operator(self) -> bool {
         self != Info
     }
 }
@@ -363,7 +363,7 @@ impl Status {
     }
 
     /// The problems for which an operator is needed, the most severe first.
-    pub fn urgent_problems(&self) -> impl Iterator<Item = &Problem> {
+    pub(crate) fn urgent_problems(&self) -> impl Iterator<Item = &Problem> {
         self.problems.iter().filter(|problem| problem.severity.needs_operator())
     }
 

@@ -5,7 +5,7 @@ pub mod backups;
 pub mod catch_up;
 pub mod certificate;
 pub(super) mod claims;
-pub mod durability;
+pub(crate) mod durability;
 pub(super) mod exclusion;
 mod hosts;
 pub(super) mod lag;

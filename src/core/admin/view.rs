@@ -288,7 +288,7 @@ impl ClusterView {
     }
 
     /// The newest heartbeat of a member that answers at present.
-    pub fn fresh_beat(&self, id: NodeId) -> Option<&Beat> {
+    pub(crate) fn fresh_beat(&self, id: NodeId) -> Option<&Beat> {
         let heard = self.heard.get(&id)?;
         let fresh =
             id == self.own || (heard.age_ms <= self.silence_ms && !self.refused.contains(&id));

@@ -19,7 +19,7 @@ impl State {
     }
 
     /// Raft index of the last command that named an archiver. The next such command must refer to this index.
-    pub fn archiver_changed(&self) -> u64 {
+    pub(crate) fn archiver_changed(&self) -> u64 {
         self.archiver.index
     }
 

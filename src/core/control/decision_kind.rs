@@ -89,7 +89,7 @@ kinds! {
 
 impl DecisionKind {
     /// Whether this is a step of a pack, or its cancellation. The end of a successful pack is `Generation`.
-    pub fn is_of_pack(self) -> bool {
+    pub(crate) fn is_of_pack(self) -> bool {
         use DecisionKind::*;
         matches!(
             self,

@@ -75,7 +75,7 @@ impl State {
     }
 
     /// Returns the reported loss if it is new. Otherwise the error says why the report does not count.
-    pub fn may_be_lost(&self, lost: &pb::TailLost) -> Result<LostTail, Refusal> {
+    pub(crate) fn may_be_lost(&self, lost: &pb::TailLost) -> Result<LostTail, Refusal> {
         let loss = decode_lost_tail(lost)?;
         let node = loss.node;
         let epoch = loss.epoch;

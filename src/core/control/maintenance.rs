@@ -38,7 +38,7 @@ impl State {
     }
 
     /// Whether the node is to send its clients away. The master never does, so that one node always serves.
-    pub fn sends_clients_away(&self, node: NodeId) -> bool {
+    pub(crate) fn sends_clients_away(&self, node: NodeId) -> bool {
         self.maintenance.is_drained(node)
             && self.mastership.as_ref().is_some_and(|elected| elected.master != node)
     }

@@ -121,7 +121,7 @@ impl Member {
     }
 
     /// Describes the values in effect that differ from this member's configuration; empty if none do.
-    pub fn differs_from_configuration(&self) -> String {
+    pub(crate) fn differs_from_configuration(&self) -> String {
         let Some(reported) = self.configured.clone() else { return String::new() };
         let MemberConfig { name, durus, peer, http, priority, may_be_master } = reported;
         let configured =
@@ -157,7 +157,11 @@ impl State {
     }
 
     /// Describes what this change would alter in a member, for people; empty if nothing.
-    pub fn changes_of(&self, node: NodeId, change: &pb::MemberChange) -> Result<String, Refusal> {
+    pub(crate) fn changes_of(
+        &self,
+        node: NodeId,
+        change: &pb::MemberChange,
+    ) -> Result<String, Refusal> {
         self.check_is_member(node)?;
         let present = &self.members[&node];
         Ok(present.describe_differences(&present.with_admin_change(change)?))

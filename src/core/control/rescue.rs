@@ -21,7 +21,7 @@ use crate::replication::wire::{Position, encode_position};
 use crate::types::{BootId, Epoch, NodeId, Oid};
 
 /// Whether a cluster with the rescues `theirs` descends from the cluster with the rescues `ours`.
-pub fn is_successor(theirs: &[impl AsRef<[u8]>], ours: &[impl AsRef<[u8]>]) -> bool {
+pub(crate) fn is_successor(theirs: &[impl AsRef<[u8]>], ours: &[impl AsRef<[u8]>]) -> bool {
     theirs.len() > ours.len() && theirs.iter().zip(ours).all(|(a, b)| a.as_ref() == b.as_ref())
 }
 
@@ -29,7 +29,7 @@ impl State {
     /// The state after all these entries of a Raft log. The last entries may be uncommitted, but are applied too, since
     /// that can only make epochs and oids greater. `founders` are the first members. None if the log does not say who
     /// the members are.
-    pub fn of_log<'a>(
+    pub(crate) fn of_log<'a>(
         snapshot: Option<&[u8]>,
         founders: &[NodeId],
         entries: impl Iterator<Item = (u64, &'a [u8])>,
@@ -54,7 +54,7 @@ impl State {
 
     /// Turns the last state of the old cluster into the first one of the new. `file` is the position of the node's data
     /// file, and `generation` describes it as far as the file itself shows. `index` is the Raft index of the new state.
-    pub fn rescued(
+    pub(crate) fn rescued(
         mut self,
         node: NodeId,
         rescue: &Rescue,
@@ -112,7 +112,7 @@ impl State {
     }
 
     /// The ids of the rescues that led to this cluster, oldest first.
-    pub fn rescues(&self) -> &[[u8; 16]] {
+    pub(crate) fn rescues(&self) -> &[[u8; 16]] {
         &self.rescue_ids
     }
 }

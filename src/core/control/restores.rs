@@ -20,7 +20,7 @@ impl State {
     }
 
     /// The restore that created this generation, if any.
-    pub fn restore_of(&self, generation: Generation) -> Option<&pb::Restore> {
+    pub(crate) fn restore_of(&self, generation: Generation) -> Option<&pb::Restore> {
         self.restores.done.iter().find(|restore| restore.generation == generation.0)
     }
 
@@ -30,12 +30,12 @@ impl State {
     }
 
     /// The newest restore that has taken effect.
-    pub fn last_restore(&self) -> Option<&pb::Restore> {
+    pub(crate) fn last_restore(&self) -> Option<&pb::Restore> {
         self.restores.done.last()
     }
 
     /// Whether a restore after this generation may have made an oid refer to a different object.
-    pub fn has_reused_oids_since(&self, generation: Generation) -> bool {
+    pub(crate) fn has_reused_oids_since(&self, generation: Generation) -> bool {
         self.restores.reused_in > generation.0
     }
 

@@ -417,7 +417,7 @@ impl HoursOfDay {
     }
 
     /// Whether the time `wall_us`, by the caller's clock, lies within these hours.
-    pub fn contains_time(&self, wall_us: u64) -> bool {
+    pub(crate) fn contains_time(&self, wall_us: u64) -> bool {
         let hour = (wall_us / HOUR_US % 24) as u8;
         let inside = |(from, to): &(u8, u8)| {
             if from < to { (*from..*to).contains(&hour) } else { hour >= *from || hour < *to }

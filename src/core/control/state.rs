@@ -152,7 +152,7 @@ pub struct GenerationRecord {
 impl GenerationRecord {
     /// Compares everything but the time when the generation became current. A missing block root equals any other,
     /// since it may come from an older version.
-    pub fn same(&self, other: &GenerationRecord) -> bool {
+    pub(crate) fn same(&self, other: &GenerationRecord) -> bool {
         let block_root = self.block_root.and(other.block_root).or(self.block_root);
         let since_wall_us = self.since_wall_us;
         *self == GenerationRecord { since_wall_us, block_root, ..other.clone() }
@@ -202,7 +202,7 @@ pub struct BuiltBase {
 /// so: it has one vote, and no other node builds the same wrong bytes. Two are enough even with five voters.
 /// `ready` must contain a majority with the agreed base before the generation can be elected, so waiting for
 /// three would let one faulty node block two correct nodes.
-pub const VOTES_MIN: usize = 2;
+pub(crate) const VOTES_MIN: usize = 2;
 
 impl Pack {
     /// The agreed base; None until a node has built one.
@@ -262,7 +262,7 @@ pub struct PackToRestart {
 
 /// A node whose base was outvoted. Its disk or memory returned other bytes than those of two other nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct OutvotedBuild {
+pub(crate) struct OutvotedBuild {
     /// The generation that was being built.
     pub generation: Generation,
     pub base_hash: Chain,
@@ -288,7 +288,7 @@ pub struct PackMarkResult {
 
 /// How and when the last pack ended, by its proposer's clock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct LastPackEnd {
+pub(crate) struct LastPackEnd {
     /// When the pack ended; 0 if no pack has ended yet.
     pub ended_wall_us: u64,
     pub failed: bool,
@@ -336,7 +336,7 @@ pub struct LostTail {
 
 /// How far the newest election has come.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ElectionPhase {
+pub(crate) enum ElectionPhase {
     /// There has been no fence and no master yet.
     None,
     /// Voters are asked for their promises and positions.
@@ -454,7 +454,7 @@ impl State {
     }
 
     /// The greatest epoch whose election counted this member's promise, which was durable then; 0: none.
-    pub fn promise_of(&self, id: NodeId) -> Epoch {
+    pub(crate) fn promise_of(&self, id: NodeId) -> Epoch {
         self.promises.get(&id).copied().unwrap_or_default()
     }
 
@@ -503,7 +503,7 @@ impl State {
     }
 
     /// Whether half of the data voters may continue without the others. Durability `all` forbids that.
-    pub fn may_shrink(&self) -> bool {
+    pub(crate) fn may_shrink(&self) -> bool {
         self.has_witness()
             && self.setting(super::settings::DURABILITY) != Some(Durability::All.name())
     }
@@ -533,7 +533,7 @@ impl State {
     }
 
     /// The pack that a cancel command acts on: the one in progress, or the one that will start again.
-    pub fn cancellable(&self) -> Option<PackId> {
+    pub(crate) fn cancellable(&self) -> Option<PackId> {
         let running = self.pack.as_ref().map(|pack| pack.id);
         running.or_else(|| self.pack_to_restart.as_ref().map(|again| again.id))
     }
@@ -554,18 +554,18 @@ impl State {
     }
 
     /// The nodes whose newest base was outvoted, ascending.
-    pub fn outvoted_builds(&self) -> impl Iterator<Item = (NodeId, &OutvotedBuild)> {
+    pub(crate) fn outvoted_builds(&self) -> impl Iterator<Item = (NodeId, &OutvotedBuild)> {
         self.outvoted_builds.iter().map(|(node, odd)| (*node, odd))
     }
 
     /// How the last pack ended. A cancelled pack that starts again automatically does not count.
-    pub fn rested(&self) -> LastPackEnd {
+    pub(crate) fn rested(&self) -> LastPackEnd {
         self.last_pack_end
     }
 
     /// Which part of the data committed between the last two packs was unreachable at the second one, in thousandths; 0
     /// before the first mark.
-    pub fn garbage_permille(&self) -> u64 {
+    pub(crate) fn garbage_permille(&self) -> u64 {
         self.garbage_permille
     }
 
@@ -589,18 +589,18 @@ impl State {
     }
 
     /// Members that do not count in Raft, ascending.
-    pub fn raft_learners(&self) -> Vec<NodeId> {
+    pub(crate) fn raft_learners(&self) -> Vec<NodeId> {
         self.members.keys().filter(|id| !self.raft_voters.contains(id)).copied().collect()
     }
 
     /// Whether the member is marked to leave the cluster.
-    pub fn is_leaving(&self, id: NodeId) -> bool {
+    pub(crate) fn is_leaving(&self, id: NodeId) -> bool {
         self.leaving_members.contains(&id)
     }
 
     /// Whether this id may belong to a member that was added after this state. Before the first command, every unknown
     /// id may.
-    pub fn may_be_newer(&self, id: NodeId) -> bool {
+    pub(crate) fn may_be_newer(&self, id: NodeId) -> bool {
         !self.members.contains_key(&id) && (id > self.last_node || self.applied_index == 0)
     }
 
@@ -610,7 +610,7 @@ impl State {
     }
 
     /// Raft index of the last change of the members. The next one must name it.
-    pub fn members_changed(&self) -> u64 {
+    pub(crate) fn members_changed(&self) -> u64 {
         self.last_member_change_index
     }
 
@@ -620,7 +620,7 @@ impl State {
     }
 
     /// All objects that packs have removed have oids below this.
-    pub fn packed_below(&self) -> Oid {
+    pub(crate) fn packed_below(&self) -> Oid {
         // Older versions did not record `oid_limit_at_last_pack`.
         let is_unknown = self.oid_limit_at_last_pack == Oid(0)
             && self.generation().is_some_and(|current| current.number > Generation(1));

@@ -100,7 +100,7 @@ impl Survivor {
     }
 
     /// Whether the node's data and election records are undamaged, so that it has all that it has ever acknowledged.
-    pub fn is_undamaged(&self) -> bool {
+    pub(crate) fn is_undamaged(&self) -> bool {
         (self.tip.is_some() || self.is_witness()) && self.problems.is_empty()
     }
 

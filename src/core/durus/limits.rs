@@ -151,4 +151,4 @@ pub const TRANSACTION_BYTES_MOST: u64 = 1 << 30;
 /// Key of `Limits::command_max_ms` in the configuration, where it is a duration.
 pub const COMMAND_MAX: &str = "command_max";
 /// Key of `Limits::wait_max_ms` in the configuration, where it is a duration.
-pub const WAIT_MAX: &str = "wait_max";
+pub(crate) const WAIT_MAX: &str = "wait_max";

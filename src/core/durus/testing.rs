@@ -7,8 +7,8 @@ use bytes::Bytes;
 use super::*;
 use crate::types::{BootId, CommitId, ConnId, Epoch, Generation, Now, Oid, Seq};
 
-pub const A: ConnId = ConnId(1);
-pub const B: ConnId = ConnId(2);
+pub(crate) const A: ConnId = ConnId(1);
+pub(crate) const B: ConnId = ConnId(2);
 
 #[derive(Default)]
 pub struct Store {
@@ -87,17 +87,17 @@ pub fn record(oid: u64, data: &[u8]) -> Bytes {
 }
 
 /// A record with a state and these references.
-pub fn referring(oid: u64, references: &[u64]) -> Bytes {
+pub(crate) fn referring(oid: u64, references: &[u64]) -> Bytes {
     let references = references.iter().flat_map(|oid| oid.to_be_bytes());
     record(oid, b"state").into_iter().chain(references).collect()
 }
 
 /// A record whose state is `None`.
-pub fn stateless(oid: u64) -> Bytes {
+pub(crate) fn stateless(oid: u64) -> Bytes {
     record(oid, b"\x80\x02cshop\nTotal\nq\x00.\x80\x02N.")
 }
 
-pub fn found(record: &[u8]) -> Vec<u8> {
+pub(crate) fn found(record: &[u8]) -> Vec<u8> {
     [b"O", &(record.len() as u32).to_be_bytes()[..], record].concat()
 }
 
@@ -112,11 +112,11 @@ pub fn bulk(oids: &[u64]) -> Vec<u8> {
     bytes
 }
 
-pub fn told(oids: &[u64]) -> Vec<u8> {
+pub(crate) fn told(oids: &[u64]) -> Vec<u8> {
     bulk(oids)[1..].to_vec()
 }
 
-pub fn commit_data(records: &[(u64, Bytes)]) -> Vec<u8> {
+pub(crate) fn commit_data(records: &[(u64, Bytes)]) -> Vec<u8> {
     let mut data = Vec::new();
     for (oid, record) in records {
         data.extend((8 + record.len() as u32).to_be_bytes());
@@ -132,7 +132,7 @@ impl Node {
     }
 
     /// A node with the objects 0 to 4, as of seq 10.
-    pub fn limited(limits: Limits) -> Node {
+    pub(crate) fn limited(limits: Limits) -> Node {
         let mut store = Store { applied: Seq(10), ..Store::default() };
         for oid in 0..5 {
             store.records.insert(Oid(oid), record(oid, b"old"));
@@ -142,7 +142,7 @@ impl Node {
     }
 
     /// A node with the clients A and B, after their first sync.
-    pub fn with_two() -> Node {
+    pub(crate) fn with_two() -> Node {
         let mut node = Node::new();
         for conn in [A, B] {
             node.open(conn);
@@ -161,12 +161,12 @@ impl Node {
         self.sessions.on_client_data(conn, bytes, self.now, &self.store, &mut self.out);
     }
 
-    pub fn name_thread(&mut self, conn: ConnId, thread: u64) {
+    pub(crate) fn name_thread(&mut self, conn: ConnId, thread: u64) {
         self.send(conn, &load(0x7fff_fffc << 32 | thread));
         assert_eq!(self.sent(conn), b"T");
     }
 
-    pub fn run_queued_work(&mut self) {
+    pub(crate) fn run_queued_work(&mut self) {
         self.sessions.run_queued_work(self.now, &self.store, &mut self.out);
     }
 
@@ -176,7 +176,7 @@ impl Node {
     }
 
     /// The objects that the session asked for are in memory, for this step.
-    pub fn prefetched(&mut self, conn: ConnId) {
+    pub(crate) fn prefetched(&mut self, conn: ConnId) {
         let evicted = std::mem::take(&mut self.store.evicted);
         self.sessions.on_prefetched(conn, self.now, &self.store, &mut self.out);
         self.store.evicted = evicted;
@@ -206,7 +206,7 @@ impl Node {
     }
 
     /// A conflict with transaction `seq`.
-    pub fn conflict_with(&mut self, id: u64, dead: &[Oid], seq: u64) {
+    pub(crate) fn conflict_with(&mut self, id: u64, dead: &[Oid], seq: u64) {
         self.sessions.on_conflict_answer(id, dead, Seq(seq), self.now, &self.store, &mut self.out);
     }
 
@@ -229,7 +229,7 @@ impl Node {
     }
 
     /// A client on another node changed these objects.
-    pub fn others_change(&mut self, oids: &[u64]) {
+    pub(crate) fn others_change(&mut self, oids: &[u64]) {
         let records: Vec<_> = oids.iter().map(|oid| (*oid, record(*oid, b"new"))).collect();
         self.apply(&records, CommitId::NONE);
     }
@@ -253,14 +253,14 @@ impl Node {
         self.out.extract_if(.., sends).collect()
     }
 
-    pub fn asked_one(&mut self) -> SessionAction {
+    pub(crate) fn asked_one(&mut self) -> SessionAction {
         let mut asked = self.asked();
         assert_eq!(asked.len(), 1, "{asked:?}");
         asked.remove(0)
     }
 
     /// The id and the content of the only request, a commit.
-    pub fn asked_commit(&mut self) -> (u64, ForwardedCommit) {
+    pub(crate) fn asked_commit(&mut self) -> (u64, ForwardedCommit) {
         match self.asked_one() {
             SessionAction::Ask { id, ask: RequestToMaster::Commit(commit) } => {
                 (id, (*commit).clone())
@@ -270,14 +270,14 @@ impl Node {
     }
 
     /// The id of the only request, for oids.
-    pub fn oids_id(&mut self) -> u64 {
+    pub(crate) fn oids_id(&mut self) -> u64 {
         match self.asked_one() {
             SessionAction::Ask { id, ask: RequestToMaster::NewOids { .. } } => id,
             other => panic!("{other:?}"),
         }
     }
 
-    pub fn sync_id(&mut self) -> u64 {
+    pub(crate) fn sync_id(&mut self) -> u64 {
         match self.asked_one() {
             SessionAction::Ask { id, ask: RequestToMaster::Sync } => id,
             other => panic!("{other:?}"),
@@ -295,14 +295,14 @@ impl Node {
     }
 
     /// Grants the turn if a session asks for one.
-    pub fn give_turn(&mut self) {
+    pub(crate) fn give_turn(&mut self) {
         if let [SessionAction::Ask { id, ask: RequestToMaster::Turn(_) }] = self.asked()[..] {
             self.turn(id, self.store.applied.0);
         }
     }
 
     /// `seq` 0: there is no root, and no other client creates one.
-    pub fn first_root(&mut self, id: u64, seq: u64) {
+    pub(crate) fn first_root(&mut self, id: u64, seq: u64) {
         self.sessions.on_first_root_answer(id, Seq(seq), self.now, &self.store, &mut self.out);
     }
 
@@ -322,7 +322,7 @@ impl Node {
         }
     }
 
-    pub fn closed_for(&mut self) -> CloseReason {
+    pub(crate) fn closed_for(&mut self) -> CloseReason {
         match self.asked_one() {
             SessionAction::Close { reason, .. } => reason,
             other => panic!("{other:?}"),

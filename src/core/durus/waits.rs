@@ -19,7 +19,7 @@ const REPORTED_WAITS_MAX: usize = 100;
 const CLIENT_NAME_CHARS_MAX: usize = 200;
 
 /// For people: where a client comes from, and its node or proxy. Empty if that process is too old to say.
-pub type ClientName = Arc<str>;
+pub(crate) type ClientName = Arc<str>;
 
 /// Limits a name that another process has sent.
 pub(crate) fn decode_client_name(name: &str) -> ClientName {

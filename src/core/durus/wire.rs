@@ -18,7 +18,7 @@ use crate::{shelf, work};
 pub const PROTOCOL_VERSION: u32 = 1;
 
 /// Length of the status byte and the length field before a record.
-pub const RECORD_HEADER_BYTES: usize = 5;
+pub(crate) const RECORD_HEADER_BYTES: usize = 5;
 
 /// Status: done, or a record follows.
 pub const OKAY: u8 = b'O';
@@ -134,7 +134,10 @@ pub fn take_commit_data(
 
 /// Splits a commit's data into its records, in the order sent. Each is length:4, oid:8, record; the length counts oid
 /// and record. The record begins with the oid again. It is returned as it will be stored.
-pub fn split_records(data: &Bytes, limits: &Limits) -> Result<Vec<(Oid, Bytes)>, CloseReason> {
+pub(crate) fn split_records(
+    data: &Bytes,
+    limits: &Limits,
+) -> Result<Vec<(Oid, Bytes)>, CloseReason> {
     let mut records = Vec::new();
     let mut seen = RoaringTreemap::new();
     let mut at = 0;
@@ -181,7 +184,7 @@ fn split_record(data: &Bytes, at: usize) -> Result<(Oid, Bytes, usize), Malforme
 
 /// The answer to `S` and the first answer to `C`: count:4 and the oids, ascending. Moves at most `max` oids out of
 /// `oids` into the answer; [`encode_more_oids`] encodes the others.
-pub fn invalid_oids(oids: &mut RoaringTreemap, max: usize) -> Bytes {
+pub(crate) fn invalid_oids(oids: &mut RoaringTreemap, max: usize) -> Bytes {
     let count = u32::try_from(oids.len()).expect("more invalid oids than the protocol can say");
     let mut answer = BytesMut::with_capacity(4 + 8 * max.min(count as usize));
     answer.put_u32(count);
@@ -190,7 +193,7 @@ pub fn invalid_oids(oids: &mut RoaringTreemap, max: usize) -> Bytes {
 }
 
 /// The next part of an answer that `invalid_oids` has begun.
-pub fn encode_more_oids(oids: &mut RoaringTreemap, max: usize) -> Bytes {
+pub(crate) fn encode_more_oids(oids: &mut RoaringTreemap, max: usize) -> Bytes {
     let mut answer = BytesMut::with_capacity(8 * max);
     move_oids_into_answer(oids, max, &mut answer);
     answer.freeze()
@@ -210,7 +213,7 @@ fn move_oids_into_answer(oids: &mut RoaringTreemap, max: usize, answer: &mut Byt
 }
 
 /// The answer to `N` and `M`: the oids one after the other.
-pub fn encode_new_oids(oids: &[Oid]) -> Bytes {
+pub(crate) fn encode_new_oids(oids: &[Oid]) -> Bytes {
     let mut answer = BytesMut::with_capacity(8 * oids.len());
     oids.iter().for_each(|oid| answer.put_u64(oid.0));
     answer.freeze()

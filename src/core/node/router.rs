@@ -178,7 +178,7 @@ impl Core {
     }
 
     /// Like `step`, for one of several inputs that have arrived together. [`Input::poll_before`] gives `poll`.
-    pub fn step_in_round(
+    pub(crate) fn step_in_round(
         &mut self,
         now: Now,
         input: Input,

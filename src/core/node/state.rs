@@ -41,7 +41,8 @@ pub mod way_back;
 pub use consensus::Consensus;
 pub use context::{BadMessage, Context, HandlerResult, LoopbackMessage, refuse};
 pub use events::{Event, MastershipInfo, WaitingCommits};
-pub use io::{Action, Input, LOADED_WINDOW_BYTES, LOADS_MAX, PollTiming};
+pub use io::{Action, Input, PollTiming};
+pub(crate) use io::{LOADED_WINDOW_BYTES, LOADS_MAX};
 pub use jobs::{GenerationJob, JobDone, JobPurpose, Jobs};
 pub use local_file::{
     BlockListState, CompleteNextFile, DamageAssessment, DamageRelevance, DamagedBlockTable,

@@ -22,7 +22,7 @@ use crate::work;
 /// Size of a block in bytes. The simulator uses less, because its bases are small.
 pub const BLOCK_BYTES: u64 = 1 << 20;
 /// Length of a block's hash in bytes.
-pub const HASH_LEN: usize = 20;
+pub(crate) const HASH_LEN: usize = 20;
 /// Limit for the number of blocks in a valid list; at the usual size, they hold 4 PiB.
 const BLOCK_COUNT_MAX: u64 = 1 << 32;
 
@@ -80,14 +80,14 @@ impl BaseBlockHashes {
     }
 
     /// Whether `bytes` are those of this block.
-    pub fn proves(&self, block: u64, bytes: &[u8]) -> bool {
+    pub(crate) fn proves(&self, block: u64, bytes: &[u8]) -> bool {
         work::count_hashed_bytes(bytes.len());
         bytes.len() as u64 == self.len(block)
             && self.hashes.get(block as usize) == Some(&Sha1::digest(bytes).into())
     }
 
     /// The ranges of the blocks whose hashes differ in `other`.
-    pub fn differing(&self, other: &BaseBlockHashes) -> Vec<(u64, u64)> {
+    pub(crate) fn differing(&self, other: &BaseBlockHashes) -> Vec<(u64, u64)> {
         let differs =
             |block: &u64| other.hashes.get(*block as usize) != self.hashes.get(*block as usize);
         let place = |block: u64| (self.offset(block), self.offset(block) + self.len(block));

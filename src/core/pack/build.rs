@@ -152,7 +152,7 @@ impl BuildBaseJob {
     }
 
     /// Also hashes the blocks of the base.
-    pub fn with_blocks(self, block_bytes: u64) -> BuildBaseJob {
+    pub(crate) fn with_blocks(self, block_bytes: u64) -> BuildBaseJob {
         BuildBaseJob { hash_block_bytes: Some(block_bytes), ..self }
     }
 

@@ -30,7 +30,7 @@ pub struct ObjectLocations {
 }
 
 /// The result of arranging a base.
-pub struct BaseLayout {
+pub(crate) struct BaseLayout {
     /// Ranges of missing bytes, ascending.
     pub gaps: Vec<Range<u64>>,
     /// An object that the old file does not have.
@@ -87,7 +87,7 @@ impl ObjectLocations {
     }
 
     /// Writes the records of a base at the offsets that its offset map gives.
-    pub fn lay_out(
+    pub(crate) fn lay_out(
         &mut self,
         map: &OffsetMap,
         target_file: &dyn DiskFile,
@@ -118,7 +118,7 @@ impl ObjectLocations {
     }
 
     /// Finds an object that the root reaches and whose present version is nowhere in `newer`.
-    pub fn lost_in(&mut self, newer: &Arc<dyn DiskFile>) -> Result<Option<Oid>, JobError> {
+    pub(crate) fn lost_in(&mut self, newer: &Arc<dyn DiskFile>) -> Result<Option<Oid>, JobError> {
         let mut unmatched = self.walk(&mut |_, _| {})?;
         let mut scan = Scan::new(newer.clone(), None)?;
         let mut newer_records = IndexedRecordReader::new(newer.clone(), scan.position().1);

@@ -44,7 +44,7 @@ enum HashCheckStep {
 /// What must be true for a part of a file, as a list of steps. It contains no data, so any bytes can be checked against
 /// it.
 #[derive(Clone, Default, Serialize, Deserialize)]
-pub struct HashCheckPlan {
+pub(crate) struct HashCheckPlan {
     steps: VecDeque<HashCheckStep>,
 }
 
@@ -130,7 +130,7 @@ pub struct BlockVerifier {
 impl BlockVerifier {
     /// Checks the file's own bytes. `doubtful`: offsets and lengths of the blocks that are read without their
     /// checksums.
-    pub fn of_ours(
+    pub(crate) fn of_ours(
         name: String,
         plan: HashCheckPlan,
         doubtful: BTreeMap<u64, u64>,
@@ -140,7 +140,7 @@ impl BlockVerifier {
     }
 
     /// Checks the file with these blocks in place of its own.
-    pub fn of_theirs(
+    pub(crate) fn of_theirs(
         file_name: String,
         plan: HashCheckPlan,
         replacement_blocks: BTreeMap<u64, Bytes>,

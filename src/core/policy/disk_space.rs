@@ -73,7 +73,7 @@ pub fn reserve_bytes_for_commits(file_bytes: u64) -> u64 {
 }
 
 /// The share of a file that is garbage.
-pub fn garbage_percent(file_bytes: u64, garbage_bytes: u64) -> u64 {
+pub(crate) fn garbage_percent(file_bytes: u64, garbage_bytes: u64) -> u64 {
     garbage_bytes.min(file_bytes).saturating_mul(100) / file_bytes.max(1)
 }
 
@@ -95,7 +95,7 @@ pub fn check(beat: &Beat) -> Result<(), SpaceShortage> {
 }
 
 /// Checks that `needed_bytes` are free.
-pub fn check_free_bytes(free_bytes: u64, needed_bytes: u64) -> Result<(), SpaceShortage> {
+pub(crate) fn check_free_bytes(free_bytes: u64, needed_bytes: u64) -> Result<(), SpaceShortage> {
     if free_bytes >= needed_bytes {
         Ok(())
     } else {

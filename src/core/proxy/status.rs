@@ -7,7 +7,7 @@ use super::{Proxy, ProxyLifecycle};
 use crate::durus::LostSnapshots;
 
 /// The `state` of a node whose master hears no majority of the voters.
-pub const NO_MAJORITY: &str = "has no majority";
+pub(crate) const NO_MAJORITY: &str = "has no majority";
 /// The `state` of a node that the proxy can follow.
 pub(super) const READY_STATE: &str = "ready";
 /// The `state` of a node that belongs to another cluster than the proxy.

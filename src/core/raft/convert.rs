@@ -98,7 +98,7 @@ pub(crate) fn hard_state_from_raft(state: &eraftpb::HardState) -> RaftHardState 
 }
 
 /// Builds raft-rs's configuration from the voters and the learners, both sorted ascending.
-pub fn conf_state(voters: &[NodeId], learners: &[NodeId]) -> eraftpb::ConfState {
+pub(crate) fn conf_state(voters: &[NodeId], learners: &[NodeId]) -> eraftpb::ConfState {
     let numbers = |ids: &[NodeId]| {
         let mut numbers: Vec<u64> = ids.iter().map(|id| id.0).collect();
         numbers.sort_unstable();
@@ -110,7 +110,7 @@ pub fn conf_state(voters: &[NodeId], learners: &[NodeId]) -> eraftpb::ConfState 
 
 /// The members of a snapshot; None if it has no voters, or was taken during a change in two steps, which packmaster
 /// never makes.
-pub fn non_joint_conf_state(state: &RaftConfState) -> Option<eraftpb::ConfState> {
+pub(crate) fn non_joint_conf_state(state: &RaftConfState) -> Option<eraftpb::ConfState> {
     let RaftConfState { voters, learners, voters_outgoing, learners_next, auto_leave: _ } = state;
     let mut all: Vec<&u64> = voters.iter().chain(learners).collect();
     all.sort_unstable();

@@ -214,7 +214,12 @@ impl Driver {
 
     /// Sets the members that Raft uses from now on. To be called when the command that has changed them is applied, and
     /// not before. A leader that is no longer a voter becomes a follower.
-    pub fn set_members(&mut self, voters: &[NodeId], learners: &[NodeId], last_member: NodeId) {
+    pub(crate) fn set_members(
+        &mut self,
+        voters: &[NodeId],
+        learners: &[NodeId],
+        last_member: NodeId,
+    ) {
         self.greatest_member_id = last_member;
         let members = convert::conf_state(voters, learners);
         let before = std::mem::replace(&mut self.members, members);
@@ -278,7 +283,7 @@ impl Driver {
 
     /// Whether a leader's snapshot is in memory but not durable yet. raft-rs would panic if an election started now,
     /// because it would look for entries that the snapshot has replaced.
-    pub fn installing(&self) -> bool {
+    pub(crate) fn installing(&self) -> bool {
         self.unstored_batches().any(|batch| batch.leader_snapshot_index != 0)
     }
 
@@ -293,7 +298,7 @@ impl Driver {
     }
 
     /// Takes a message that was refused as `Claimed`, after its claim was confirmed.
-    pub fn step_claimed(&mut self, message: &RaftMessage) -> Result<(), DriverError> {
+    pub(crate) fn step_claimed(&mut self, message: &RaftMessage) -> Result<(), DriverError> {
         self.check_and_step_message(message, true)
     }
 
@@ -329,7 +334,7 @@ impl Driver {
     }
 
     /// Whether the message asks for a vote, or tells this node to start an election.
-    pub fn is_about_votes(message: &RaftMessage) -> bool {
+    pub(crate) fn is_about_votes(message: &RaftMessage) -> bool {
         asks_for_vote(message) || message.msg_type == MessageType::MsgTimeoutNow as u32
     }
 
@@ -353,7 +358,7 @@ impl Driver {
 
     /// Whether this node has become leader since the last `poll`, and has proposed nothing. A command that is proposed
     /// now shares the message and the record of the empty entry that begins the term.
-    pub fn has_just_won(&self) -> bool {
+    pub(crate) fn has_just_won(&self) -> bool {
         let unwritten = self.raw_node.raft.raft_log.unstable_entries();
         self.is_leader() && unwritten.last().is_some_and(|entry| entry.data.is_empty())
     }
@@ -397,13 +402,13 @@ impl Driver {
 
     /// The term of the last applied entry. A command that was proposed in an earlier term and has not been applied by
     /// now never will be.
-    pub fn applied_term(&self) -> u64 {
+    pub(crate) fn applied_term(&self) -> u64 {
         self.raw_node.raft.raft_log.term(self.applied_index).unwrap_or(0)
     }
 
     /// Called when the leader is known to be dead, so that this node stops refusing votes on the ground that it has a
     /// leader. Does nothing on the leader.
-    pub fn forget_leader(&mut self) {
+    pub(crate) fn forget_leader(&mut self) {
         if !self.is_leader() && self.leader().is_some() {
             self.raw_node.raft.become_follower(self.raw_node.raft.term, 0);
         }
@@ -444,29 +449,29 @@ impl Driver {
 
     /// Hands the leadership over. Does nothing if this node is not the leader. Proposals are dropped until the transfer
     /// has succeeded or failed.
-    pub fn transfer_leader(&mut self, to: NodeId) {
+    pub(crate) fn transfer_leader(&mut self, to: NodeId) {
         if self.is_leader() {
             self.raw_node.transfer_leader(to.0);
         }
     }
 
     /// Tells Raft that the last messages to `node` have probably not arrived.
-    pub fn report_unreachable(&mut self, node: NodeId) {
+    pub(crate) fn report_unreachable(&mut self, node: NodeId) {
         self.raw_node.report_unreachable(node.0);
     }
 
     /// While `waits` is true, a new commit index is written only together with a vote, an entry or a snapshot.
-    pub fn let_commit_wait(&mut self, waits: bool) {
+    pub(crate) fn let_commit_wait(&mut self, waits: bool) {
         self.defers_commit_index_write = waits;
     }
 
     /// Whether there is something to store that `poll` has not returned yet.
-    pub fn has_unwritten(&self) -> bool {
+    pub(crate) fn has_unwritten(&self) -> bool {
         !self.next_batch.is_empty()
     }
 
     /// Whether the commit index on the disk may be lower than what was applied.
-    pub fn is_commit_unstored(&self) -> bool {
+    pub(crate) fn is_commit_unstored(&self) -> bool {
         self.unstored_batches().any(|batch| batch.record.hard_state.is_some())
     }
 
@@ -508,7 +513,7 @@ impl Driver {
 
     /// Stores a snapshot of everything applied up to an index, and drops the entries up to there. Does nothing if there
     /// is a newer one. The snapshot becomes durable with the next record.
-    pub fn compact(&mut self, index: u64, snapshot: Vec<u8>) {
+    pub(crate) fn compact(&mut self, index: u64, snapshot: Vec<u8>) {
         assert!(index <= self.applied_index, "compact to {index}, applied {}", self.applied_index);
         let log = self.raw_node.store();
         if index <= log.snapshot_index() {
@@ -528,7 +533,7 @@ impl Driver {
     }
 
     /// A message with everything applied so far, for a member that has lost its log. `data`: the state at `applied`.
-    pub fn snapshot_for(&self, to: NodeId, data: Vec<u8>) -> RaftMessage {
+    pub(crate) fn snapshot_for(&self, to: NodeId, data: Vec<u8>) -> RaftMessage {
         let snapshot = self.build_snapshot(self.applied_index, self.applied_term(), data);
         let message = Message {
             msg_type: MessageType::MsgSnapshot,

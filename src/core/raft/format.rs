@@ -36,7 +36,7 @@ pub const RECORD_HEADER: usize = 28;
 
 /// A place where neither copy can be read.
 #[derive(Debug, PartialEq, Eq)]
-pub struct UnreadableRecord {
+pub(crate) struct UnreadableRecord {
     /// Byte offset in both files.
     pub offset: u64,
     pub why: &'static str,

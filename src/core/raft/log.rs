@@ -141,7 +141,7 @@ impl RaftLog {
     }
 
     /// Creates a new log in place of a lost one. With `keep`, what is left of the lost one is kept for administrators.
-    pub fn replace_lost_log(
+    pub(crate) fn replace_lost_log(
         disk: Arc<dyn Disk>,
         keep: bool,
     ) -> Result<(RaftLog, OpenedLogContent), RaftLogError> {

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use crate::storage::{Disk, DiskError, DiskFile};
 
 #[derive(Clone, Default)]
-pub struct TestDisk(Arc<Mutex<Inner>>);
+pub(crate) struct TestDisk(Arc<Mutex<Inner>>);
 
 #[derive(Default)]
 struct Inner {
@@ -28,7 +28,7 @@ struct Inode {
 
 /// Which unsynced data survives a crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum UnsyncedDataSurvival {
+pub(crate) enum UnsyncedDataSurvival {
     Nothing,
     /// The first half of what was appended.
     Half,
@@ -43,16 +43,20 @@ impl TestDisk {
     }
 
     /// Lets `changes` more changes succeed, and fails every later one.
-    pub fn fail_after_changes(&self, changes: u64) {
+    pub(crate) fn fail_after_changes(&self, changes: u64) {
         self.lock().changes_until_failure = Some(changes);
     }
 
-    pub fn report_no_free_space(&self) {
+    pub(crate) fn report_no_free_space(&self) {
         self.lock().looks_full = true;
     }
 
     /// A copy of the disk as it would be found after a power failure. `self` stays unchanged.
-    pub fn copy_after_crash(&self, data: UnsyncedDataSurvival, names_survive: bool) -> TestDisk {
+    pub(crate) fn copy_after_crash(
+        &self,
+        data: UnsyncedDataSurvival,
+        names_survive: bool,
+    ) -> TestDisk {
         let inner = self.lock();
         let names = if names_survive { &inner.names } else { &inner.durable_names };
         let files = inner.files.iter().map(|inode| inode.copy_after_crash(data)).collect();

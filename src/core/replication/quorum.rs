@@ -38,7 +38,7 @@ pub enum Durability {
 }
 
 /// The names of all values.
-pub const DURABILITIES: [&str; 3] = ["majority", "all", "local"];
+pub(crate) const DURABILITIES: [&str; 3] = ["majority", "all", "local"];
 
 impl Durability {
     /// The reverse of [`Durability::name`]; None for any other text.

@@ -30,7 +30,7 @@ pub struct Position {
 
 impl Position {
     /// Whether this is the same file, whatever was appended to it.
-    pub fn same_file(&self, generation: Generation, base_hash: Chain) -> bool {
+    pub(crate) fn same_file(&self, generation: Generation, base_hash: Chain) -> bool {
         self.generation == generation && self.base_hash == base_hash
     }
 }

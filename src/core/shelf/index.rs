@@ -242,7 +242,7 @@ impl ObjectIndex {
     }
 
     #[cfg(test)]
-    pub fn in_memory_entry_count(&self) -> u64 {
+    pub(crate) fn in_memory_entry_count(&self) -> u64 {
         self.entries.len()
     }
 }

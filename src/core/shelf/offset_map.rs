@@ -23,7 +23,7 @@ use crate::types::Oid;
 
 /// Length of the map's head, which is three numbers of 8 bytes: length of what follows, bytes per slot, number of
 /// slots.
-pub const MAP_HEAD: usize = 24;
+pub(crate) const MAP_HEAD: usize = 24;
 
 /// Greatest number of bytes of slots that share a checksum.
 const CHECKSUM_BLOCK_BYTES: usize = 4096;
@@ -86,7 +86,7 @@ impl OffsetMapLayout {
     }
 
     /// Offset of the first slot.
-    pub fn slots_start(&self) -> u64 {
+    pub(crate) fn slots_start(&self) -> u64 {
         self.slot_file_offset(0)
     }
 
@@ -105,7 +105,7 @@ impl OffsetMapLayout {
 }
 
 /// Computes the checksums (CRC32C) of a map's blocks while its slots are read once, in pieces of any size.
-pub struct MapBlockChecksummer {
+pub(crate) struct MapBlockChecksummer {
     block_len: usize,
     finished_checksums: Vec<u32>,
     current_block_crc: u32,
@@ -204,7 +204,7 @@ impl OffsetMap {
     }
 
     /// A map whose bytes were verified and have the checksums `sums`.
-    pub fn proved(
+    pub(crate) fn proved(
         file: &Arc<dyn DiskFile>,
         layout: OffsetMapLayout,
         sums: &MapBlockChecksummer,
@@ -245,12 +245,12 @@ impl OffsetMap {
     }
 
     /// Like `get`, but fails with `DiskError::NotCached` instead of waiting for the disk.
-    pub fn get_cached(&self, oid: Oid) -> Result<Option<u64>, DiskError> {
+    pub(crate) fn get_cached(&self, oid: Oid) -> Result<Option<u64>, DiskError> {
         self.record_offset_via(oid, |at, bytes| self.file.read_cached(at, bytes))
     }
 
     /// Tells the disk that the slot of `oid` will be read soon.
-    pub fn will_get(&self, oid: Oid) {
+    pub(crate) fn will_get(&self, oid: Oid) {
         if oid.0 < self.layout.slots {
             self.file.will_read(self.layout.slot_file_offset(oid.0), self.layout.width);
         }
@@ -354,7 +354,7 @@ impl OffsetMap {
     }
 
     /// Calls `visit` with each oid that the base uses, ascending.
-    pub fn for_each_used(&self, mut visit: impl FnMut(u64)) -> Result<(), DiskError> {
+    pub(crate) fn for_each_used(&self, mut visit: impl FnMut(u64)) -> Result<(), DiskError> {
         self.for_each(|slot, value| {
             if value < self.layout.start {
                 visit(slot);
@@ -387,7 +387,7 @@ impl OffsetMap {
     }
 
     /// The first slot whose value is not what stock Durus would have written for records at `offset_of`.
-    pub fn first_wrong(
+    pub(crate) fn first_wrong(
         &self,
         offset_of: impl Fn(Oid) -> Option<u64>,
     ) -> Result<Option<Oid>, DiskError> {

@@ -66,7 +66,7 @@ impl Shelf {
     }
 
     /// Like `open_proved`, but `hashing` computes the hash of the base, which takes most of the time.
-    pub fn open_proved_by(
+    pub(crate) fn open_proved_by(
         disk: &dyn Disk,
         name: &str,
         hashing: Box<dyn IncrementalSha1>,
@@ -211,7 +211,7 @@ impl ShelfLoader {
         Ok(loader)
     }
 
-    pub fn load_to_end(&mut self) -> Result<OpenedShelf, ShelfError> {
+    pub(crate) fn load_to_end(&mut self) -> Result<OpenedShelf, ShelfError> {
         loop {
             if let Some(opened) = self.step(u64::MAX)? {
                 return Ok(opened);
@@ -219,7 +219,7 @@ impl ShelfLoader {
         }
     }
 
-    pub fn progress_permille(&self) -> u32 {
+    pub(crate) fn progress_permille(&self) -> u32 {
         let (part, whole) = self.scan.position();
         (part as f64 / whole.max(1) as f64 * 1000.0) as u32
     }
@@ -275,7 +275,7 @@ impl ShelfLoader {
 
     /// After `step` has found that the file is corrupt: opens the part before the damage, and reports the rest as torn.
     /// None if that part has no seal, or if unchained transactions follow it.
-    pub fn open_part_before_damage(&mut self) -> Result<Option<OpenedShelf>, ShelfError> {
+    pub(crate) fn open_part_before_damage(&mut self) -> Result<Option<OpenedShelf>, ShelfError> {
         let Some((_, tip)) = self.scan.sealed() else { return Ok(None) };
         if self.scan.in_foreign() {
             return Ok(None);

@@ -28,7 +28,8 @@ pub(super) mod moment;
 pub(super) mod reader;
 pub(super) mod verify;
 
-pub use end::{ScanResult, TornTail, trailing_zeros};
+pub(crate) use end::trailing_zeros;
+pub use end::{ScanResult, TornTail};
 
 /// The first bytes of a shelf file.
 pub const PREFIX: &[u8; 8] = b"SHELF-1\n";
@@ -251,7 +252,7 @@ impl Scan {
     }
 
     /// Gives the file the checksums of verified blocks, so that later reads of them are checked.
-    pub fn vouching(self) -> Scan {
+    pub(crate) fn vouching(self) -> Scan {
         let checksum_mode =
             if self.file.is_checked() { ChecksumMode::Vouched } else { ChecksumMode::Off };
         Scan { checksum_mode, block_checksums: BlockSums::new(self.offset), ..self }
@@ -341,7 +342,7 @@ impl Scan {
     }
 
     /// Whether there are unchained transactions after the last seal.
-    pub fn in_foreign(&self) -> bool {
+    pub(crate) fn in_foreign(&self) -> bool {
         // Zeros alone do not count: a page that never reached the disk reads like empty transactions.
         self.first_unchained_offset.is_some() && self.has_unchained_records
     }

@@ -53,7 +53,7 @@ pub(super) fn push_recent_chain_record(recent: &mut RecentChains, meta: TxMeta, 
 
 /// Why a transaction may not follow the tip, although its chain is correct.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum TxOrderViolation {
+pub(crate) enum TxOrderViolation {
     #[error("a seal, seq {seq}, after {previous_tip}")]
     Seal { seq: Seq, previous_tip: Tip },
     #[error("seq {seq} of epoch {epoch} after {previous_tip}")]
@@ -200,7 +200,7 @@ impl Shelf {
     }
 
     /// Records the new name after the file was renamed.
-    pub fn set_name(&mut self, name: &str) {
+    pub(crate) fn set_name(&mut self, name: &str) {
         self.name = name.to_owned();
     }
 
@@ -260,7 +260,7 @@ impl Shelf {
     }
 
     /// Time of the tip, in microseconds since 1970-01-01 UTC. The next transaction must not have an earlier time.
-    pub fn last_time_us(&self) -> u64 {
+    pub(crate) fn last_time_us(&self) -> u64 {
         self.tip_time_us
     }
 
@@ -281,7 +281,8 @@ impl Shelf {
     }
 
     /// The tip after the transaction that ends at `offset`; None if none does. The seal counts, too.
-    pub fn tip_ending_at(&self, offset: u64) -> Result<Option<Tip>, ShelfError> {
+    #[cfg(test)]
+    pub(crate) fn tip_ending_at(&self, offset: u64) -> Result<Option<Tip>, ShelfError> {
         match record_or_replay(|| self.tx_ends.binary_search(&offset)) {
             Ok(nth) => self.tip_at(Seq(self.seal.cut.0 + nth as u64)),
             Err(_) => Ok(None),
@@ -363,7 +364,7 @@ impl Shelf {
 
     /// Checks whether this transaction, whose chain is correct, may follow the tip. The rules are those of a scan, and
     /// are applied to everything that other nodes send.
-    pub fn check_next(&self, tx: &ParsedTx) -> Result<(), TxOrderViolation> {
+    pub(crate) fn check_next(&self, tx: &ParsedTx) -> Result<(), TxOrderViolation> {
         let TxMeta { kind, epoch, seq, time_us, .. } = tx.meta;
         if let transaction::TransactionKind::Seal(_) = kind {
             return Err(TxOrderViolation::Seal { seq, previous_tip: self.tip });
@@ -425,7 +426,7 @@ impl Shelf {
     }
 
     /// Bytes from any offset after the base, without checking for whole transactions, up to the tip.
-    pub fn read_part(&self, offset: u64, len_max: u64) -> Result<Bytes, ShelfError> {
+    pub(crate) fn read_part(&self, offset: u64, len_max: u64) -> Result<Bytes, ShelfError> {
         if offset < self.base_end() || offset > self.tip.offset {
             return Err(ShelfError::NotBoundary { name: self.name.clone(), offset });
         }
@@ -450,7 +451,7 @@ impl Shelf {
     }
 
     /// Whether a transaction begins at `offset` and is at most `len_max` bytes long.
-    pub fn has_short(&self, offset: u64, len_max: u64) -> bool {
+    pub(crate) fn has_short(&self, offset: u64, len_max: u64) -> bool {
         let first = record_or_replay(|| self.tx_ends.binary_search(&offset));
         let end =
             first.ok().and_then(|first| record_or_replay(|| self.tx_ends.get(first + 1).copied()));
@@ -459,7 +460,7 @@ impl Shelf {
 
     /// Keeps what `load_before` needs to read every state from `oldest` on, or from the present state on if earlier
     /// ones were not kept. With None, only the newest state is kept.
-    pub fn keep_before(&mut self, oldest: Option<Seq>) {
+    pub(crate) fn keep_before(&mut self, oldest: Option<Seq>) {
         let Some(oldest) = oldest else {
             self.earlier_versions = None;
             return;
@@ -581,13 +582,13 @@ impl Shelf {
     }
 
     /// Greater than every oid in the base.
-    pub fn map_end(&self) -> Oid {
+    pub(crate) fn map_end(&self) -> Oid {
         Oid(self.base_offset_map.len())
     }
 
     /// Oids below the end of the offset map that the base does not use. Later transactions may use them. None if the
     /// map could not be read.
-    pub fn base_unused(&self) -> Option<&RoaringTreemap> {
+    pub(crate) fn base_unused(&self) -> Option<&RoaringTreemap> {
         self.unused_base_oids.as_ref()
     }
 

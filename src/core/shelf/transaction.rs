@@ -78,7 +78,7 @@ const RESTORE_COMMIT_ID_PREFIX: &[u8; 8] = b"restored";
 
 impl TxMeta {
     /// The commit id for the seal of a restore to the state after `seq`. `seq` is 0 for a state of another history.
-    pub fn restore_mark(seq: Seq) -> CommitId {
+    pub(crate) fn restore_mark(seq: Seq) -> CommitId {
         let mut id = [0; 16];
         id[..8].copy_from_slice(RESTORE_COMMIT_ID_PREFIX);
         id[8..].copy_from_slice(&seq.0.to_be_bytes());
@@ -199,7 +199,7 @@ pub fn build(prev: &Chain, meta: &TxMeta, records: &[(Oid, Bytes)]) -> BuiltTx {
 
 /// A transaction that is built in steps. Its meta data, which are known only when it is appended, come last.
 #[derive(Serialize, Deserialize)]
-pub struct TxBuilder {
+pub(crate) struct TxBuilder {
     previous_chain: Chain,
     #[serde(serialize_with = "crate::replay_log::serialize_as_byte_string")]
     bytes: Vec<u8>,

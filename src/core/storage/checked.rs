@@ -41,11 +41,11 @@ use super::task::CURRENT;
 use super::{Disk, DiskError, DiskFile, reserve, table_file};
 
 /// Name of the copy of a Durus file while it is imported.
-pub const IMPORTED: &str = "import.partial";
+pub(crate) const IMPORTED: &str = "import.partial";
 /// Name suffixes of complete data files, and of data files that are being written.
 const DATA_FILE_SUFFIXES: [&str; 2] = [".durus", ".durus.new"];
 /// Whether this is the name of a data file, complete or not.
-pub fn is_data_file_name(name: &str) -> bool {
+pub(crate) fn is_data_file_name(name: &str) -> bool {
     let flat = !name.contains('/');
     flat && (name == IMPORTED || DATA_FILE_SUFFIXES.iter().any(|end| name.ends_with(end)))
 }
@@ -84,7 +84,8 @@ impl CheckedDisk {
     }
 
     /// Number of reads that failed the checksum, but passed it when they were retried.
-    pub fn transient_reads(&self) -> u64 {
+    #[cfg(test)]
+    pub(crate) fn transient_reads(&self) -> u64 {
         self.failed_check_counts.transient_failures.load(Ordering::Relaxed)
     }
 

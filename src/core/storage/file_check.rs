@@ -41,7 +41,7 @@ pub const PIECE: u64 = 1 << 20;
 pub const AGAIN: &str = ".again";
 
 /// A small file that does not change while a process runs: name and content.
-pub type ConstantFile = (String, Vec<u8>);
+pub(crate) type ConstantFile = (String, Vec<u8>);
 
 /// The files that must exist.
 pub struct ExpectedFiles {

@@ -43,7 +43,7 @@ impl LossBound {
     /// Whether everything that may have been acknowledged is recovered. `epoch` and `generation` are those of the
     /// present master, and `durable` is the durable tip of the file. `announced`: the file has all that the master
     /// calls committed. `has`: whether the durable file contains a position, compared by its chain.
-    pub fn is_recovered(
+    pub(crate) fn is_recovered(
         &self,
         epoch: Epoch,
         generation: Generation,
@@ -75,7 +75,11 @@ pub fn write(disk: &dyn Disk, loss: LossBound) -> Result<(), DiskError> {
 }
 
 /// Like `write`, and also records where the damaged file is kept.
-pub fn write_with(disk: &dyn Disk, loss: LossBound, kept: &SetAsideFile) -> Result<(), DiskError> {
+pub(crate) fn write_with(
+    disk: &dyn Disk,
+    loss: LossBound,
+    kept: &SetAsideFile,
+) -> Result<(), DiskError> {
     merge_and_write_record(disk, loss, &kept.encode())
 }
 

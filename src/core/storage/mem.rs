@@ -54,7 +54,8 @@ impl MemDisk {
     }
 
     /// For tests: sets whether reads would have to wait for the disk.
-    pub fn evict(&self, evicted: bool) {
+    #[cfg(test)]
+    pub(crate) fn evict(&self, evicted: bool) {
         self.simulates_cache_misses.store(evicted, Ordering::Relaxed);
     }
 

@@ -12,7 +12,7 @@ type Written = Arc<Mutex<Vec<u8>>>;
 
 /// A disk for tests that keeps a copy of all written bytes, and fails a read that differs from the copy.
 #[derive(Clone, Default)]
-pub struct ShadowCheckedDisk {
+pub(crate) struct ShadowCheckedDisk {
     pub under: MemDisk,
     shadows_by_name: Arc<Mutex<BTreeMap<String, Written>>>,
 }
@@ -25,7 +25,7 @@ struct ShadowCheckedFile {
 
 impl ShadowCheckedDisk {
     /// Flips one bit of a file.
-    pub fn flip_file_bit(&self, name: &str, offset: u64) {
+    pub(crate) fn flip_file_bit(&self, name: &str, offset: u64) {
         let file = self.under.open(name).unwrap();
         let mut byte = [0];
         file.read_at(offset, &mut byte).unwrap();
@@ -33,11 +33,11 @@ impl ShadowCheckedDisk {
     }
 
     /// Flips one bit of the remembered bytes, and leaves the file unchanged.
-    pub fn flip_shadow_bit(&self, name: &str, offset: u64) {
+    pub(crate) fn flip_shadow_bit(&self, name: &str, offset: u64) {
         self.shadows_by_name.lock().unwrap()[name].lock().unwrap()[offset as usize] ^= 0x10;
     }
 
-    pub fn read_file_unchecked(&self, name: &str) -> Vec<u8> {
+    pub(crate) fn read_file_unchecked(&self, name: &str) -> Vec<u8> {
         let file = self.under.open(name).unwrap();
         let mut bytes = vec![0; file.len().unwrap() as usize];
         file.read_at(0, &mut bytes).unwrap();

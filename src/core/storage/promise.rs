@@ -63,7 +63,7 @@ pub fn write(disk: &dyn Disk, epoch: Epoch) -> Result<(), DiskError> {
 }
 
 /// Makes sure that the promise of a running process is still on the disk. True if it was missing or less than `epoch`.
-pub fn rewrite_if_lost(disk: &dyn Disk, epoch: Epoch) -> Result<bool, DiskError> {
+pub(crate) fn rewrite_if_lost(disk: &dyn Disk, epoch: Epoch) -> Result<bool, DiskError> {
     if read_without_syncing(disk)?.is_some_and(|stored| stored >= epoch) {
         return Ok(false);
     }

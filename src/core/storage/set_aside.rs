@@ -48,7 +48,7 @@ pub struct SetAsideFile {
 
 impl SetAsideFile {
     /// The files that make up the data file. Where they overlap, the earlier one in the list takes precedence.
-    pub fn layers(&self) -> Vec<SetAsidePiece> {
+    pub(crate) fn layers(&self) -> Vec<SetAsidePiece> {
         let rest = SetAsidePiece { offset: 0, name: self.file.clone() };
         self.pieces.iter().cloned().chain([rest]).collect()
     }

@@ -83,7 +83,7 @@ pub fn begin(disk: &dyn Disk, generation: Generation, offset: u64) -> Result<(),
 }
 
 /// Lowers the record to `offset` before the current file is cut there and other bytes are written after the cut.
-pub fn lower_offset_to(disk: &dyn Disk, offset: u64) -> Result<(), DiskError> {
+pub(crate) fn lower_offset_to(disk: &dyn Disk, offset: u64) -> Result<(), DiskError> {
     match read(disk)? {
         _ if mutant!(NoteOutlivesCut) => Ok(()),
         Some(note) if note.offset > offset => begin(disk, note.generation, offset),
@@ -105,7 +105,7 @@ pub fn record_clean_exit(
 }
 
 /// Clears the previous process's record of a clean exit, because this process is about to write.
-pub fn clear_clean_exit(disk: &dyn Disk) -> Result<(), DiskError> {
+pub(crate) fn clear_clean_exit(disk: &dyn Disk) -> Result<(), DiskError> {
     match read(disk)? {
         Some(note) if note.clean => begin(disk, note.generation, note.offset),
         _ => Ok(()),
@@ -113,7 +113,7 @@ pub fn clear_clean_exit(disk: &dyn Disk) -> Result<(), DiskError> {
 }
 
 /// Resets the record, because another file becomes the current one and nothing is known about that file.
-pub fn reset_to_zero(disk: &dyn Disk) -> Result<(), DiskError> {
+pub(crate) fn reset_to_zero(disk: &dyn Disk) -> Result<(), DiskError> {
     begin(disk, Generation(0), 0)
 }
 

@@ -60,7 +60,7 @@ const PARTIAL_PREFIX: &str = "fetching";
 
 /// The name of the file into which a base is fetched. It identifies the base. The content is verified before it is
 /// used.
-pub fn partial_name(generation: Generation, base_hash: Chain) -> String {
+pub(crate) fn partial_name(generation: Generation, base_hash: Chain) -> String {
     format!("{PARTIAL_PREFIX}-{}", base_file_name(generation, base_hash))
 }
 
@@ -111,7 +111,7 @@ pub const FORKED: &str = "forked";
 
 /// The name of the file that confirms `AMNESIAC`. Version 0.2.0 did not write it, and could mistake a replacement
 /// disk for a rolled-back one.
-pub const CONFIRMED: &str = "amnesiac-confirmed";
+pub(crate) const CONFIRMED: &str = "amnesiac-confirmed";
 
 /// The name of the file that marks a disk whose Raft log was lost and created anew. While it exists, the node takes no
 /// part in Raft.

@@ -46,12 +46,16 @@ pub(crate) fn write_again(disk: &dyn Disk, name: &str, bytes: &[u8]) -> Result<(
 }
 
 /// Like `write`, but the directory entry is durable only after the caller has called `sync_dir`.
-pub fn write_without_dir_sync(disk: &dyn Disk, name: &str, bytes: &[u8]) -> Result<(), DiskError> {
+pub(crate) fn write_without_dir_sync(
+    disk: &dyn Disk,
+    name: &str,
+    bytes: &[u8],
+) -> Result<(), DiskError> {
     retry_if_removed(|| write_temporary_and_rename(disk, name, bytes))
 }
 
 /// Repeats `change` if it fails because a file that it has just created is gone. `change` must work from any state.
-pub fn retry_if_removed<T>(
+pub(crate) fn retry_if_removed<T>(
     mut change: impl FnMut() -> Result<T, DiskError>,
 ) -> Result<T, DiskError> {
     for _ in 1..WRITE_ATTEMPTS_MAX {
@@ -82,19 +86,19 @@ pub(crate) mod testing {
 
     /// A disk from which all names are removed once, by another process, before the n-th use of a name.
     #[derive(Default)]
-    pub struct RemovedDisk {
+    pub(crate) struct RemovedDisk {
         pub disk: MemDisk,
         uses_until_removal: AtomicU32,
     }
 
     impl RemovedDisk {
         /// Schedules the removal before the use of a name with this number: 1 is the next use, and 0 means never.
-        pub fn remove_all_at_nth_use(&self, uses: u32) {
+        pub(crate) fn remove_all_at_nth_use(&self, uses: u32) {
             self.uses_until_removal.store(uses, Ordering::Relaxed);
         }
 
         /// Whether the scheduled removal has not happened yet.
-        pub fn is_removal_pending(&self) -> bool {
+        pub(crate) fn is_removal_pending(&self) -> bool {
             self.uses_until_removal.load(Ordering::Relaxed) > 0
         }
     }

@@ -24,12 +24,12 @@ use crate::system::lock;
 const TEXT_CHARS_MAX: usize = 400;
 
 /// Keeps the archiver's report about the archive at `url` up to date.
-pub struct ArchiveHealthTracker {
+pub(crate) struct ArchiveHealthTracker {
     url: String,
     report: Mutex<ArchiveReport>,
 }
 
-pub struct InspectedListing {
+pub(crate) struct InspectedListing {
     pub(super) listing: ArchiveListing,
     pub(super) findings: RestorableInventory,
 }
@@ -62,7 +62,7 @@ impl InspectedListing {
 
     /// The time that the start of the retention period must pass before a folder can be removed. None if there is only
     /// one folder, and nothing before it.
-    pub fn next_prunable_time_us(&self) -> Option<u64> {
+    pub(crate) fn next_prunable_time_us(&self) -> Option<u64> {
         // An interrupted removal leaves what looks like an unfinished upload.
         let has_remains = self.listing.folders.first().is_some_and(|oldest| {
             self.listing.unfinished.iter().any(|remains| remains.name < oldest.name)
@@ -72,12 +72,12 @@ impl InspectedListing {
         firsts.map(|first| first.time_us).filter(|time_us| *time_us > 0).min()
     }
 
-    pub fn former_retention(&self) -> Option<FormerRetention> {
+    pub(crate) fn former_retention(&self) -> Option<FormerRetention> {
         self.listing.folders.last()?.last_known_piece().1.former_retention
     }
 
     /// Folder and name of the oldest piece, which a store's lifecycle rules would remove first.
-    pub fn oldest_piece_location(&self) -> Option<(String, String)> {
+    pub(crate) fn oldest_piece_location(&self) -> Option<(String, String)> {
         let folder = self.listing.folders.first()?;
         Some((folder.name.to_string(), folder.file_pieces().first()?.to_string()))
     }
@@ -105,7 +105,7 @@ impl ArchiveHealthTracker {
         lock(&self.report)
     }
 
-    pub fn current_report(&self) -> ArchiveReport {
+    pub(crate) fn current_report(&self) -> ArchiveReport {
         let report = self.lock_report();
         let damage = report.verification.as_ref().map(|pass| &pass.fault);
         let mut faults =
@@ -115,7 +115,7 @@ impl ArchiveHealthTracker {
     }
 
     /// The folder and end that the next update should find in the archive; None if nothing was written yet.
-    pub fn expected_archive_end(&self) -> Option<ExpectedArchiveEnd> {
+    pub(crate) fn expected_archive_end(&self) -> Option<ExpectedArchiveEnd> {
         let report = self.lock_report();
         let expected = ExpectedArchiveEnd {
             folder: FolderName::parse(&report.folder),
@@ -127,7 +127,13 @@ impl ArchiveHealthTracker {
 
     /// Records that the archive reaches this generation and seq, which was the database's newest state at `wall_us`.
     /// Returns true if this clears an error.
-    pub fn note_written(&self, writer: &Writer, generation: u64, seq: u64, wall_us: u64) -> bool {
+    pub(crate) fn note_written(
+        &self,
+        writer: &Writer,
+        generation: u64,
+        seq: u64,
+        wall_us: u64,
+    ) -> bool {
         let mut report = self.lock_report();
         let (folder, end) = writer.last_folder_and_length().unwrap_or_default();
         if (&folder, end) != (&report.folder, report.end) {
@@ -144,7 +150,7 @@ impl ArchiveHealthTracker {
     }
 
     /// Records that an update has failed. Returns whether the previous update had succeeded.
-    pub fn record_failed_update(&self, why: &str) -> bool {
+    pub(crate) fn record_failed_update(&self, why: &str) -> bool {
         std::mem::replace(&mut self.lock_report().error, shortened(why)).is_empty()
     }
 
@@ -157,7 +163,7 @@ impl ArchiveHealthTracker {
     }
 
     /// Records that the archive's directory is missing what was written; it may only be unmounted. Returns the message.
-    pub fn record_directory_missing(&self, why: &str) -> String {
+    pub(crate) fn record_directory_missing(&self, why: &str) -> String {
         let text = format!(
             "{why}, so nothing is written. Mount it on every node. If it is gone for good, start a new archive: {}",
             self.start_over_command()
@@ -172,7 +178,7 @@ impl ArchiveHealthTracker {
     }
 
     /// Records that a store shared by all nodes has lost what was written, and resets what was known about it.
-    pub fn record_archive_lost(&self, why: &str) {
+    pub(crate) fn record_archive_lost(&self, why: &str) {
         let lost = self.data_loss_message(&format!("{why}, so a new copy was started"));
         let mut report = self.lock_report();
         let ArchiveReport { url_changed, generation, seq, .. } = *report;
@@ -185,12 +191,12 @@ impl ArchiveHealthTracker {
         shortened(&format!("{why}. Earlier states may be lost. To accept that: {command}"))
     }
 
-    pub fn set_read_error(&self, why: Option<String>) {
+    pub(crate) fn set_read_error(&self, why: Option<String>) {
         let text = why.map(|why| shortened(&format!("cannot read it back: {why}")));
         self.lock_report().read_error = text.unwrap_or_default();
     }
 
-    pub fn set_prune_error(&self, why: Option<String>) {
+    pub(crate) fn set_prune_error(&self, why: Option<String>) {
         let text =
             why.map(|why| shortened(&format!("cannot remove old folders (archive.keep): {why}")));
         self.lock_report().prune_error = text.unwrap_or_default();
@@ -198,7 +204,7 @@ impl ArchiveHealthTracker {
 
     /// Lists the archive and updates the report. Folders that end before `kept_since_us` may have been pruned on
     /// purpose.
-    pub fn inspect_and_update_report(
+    pub(crate) fn inspect_and_update_report(
         &self,
         store: &Arc<dyn Store>,
         kept_since_us: u64,
@@ -260,7 +266,11 @@ impl ArchiveHealthTracker {
 
     /// Asks the store for the oldest piece, which costs one request. Returns false if the piece is gone, or if the
     /// store refuses to read it. A refusal is also recorded as damage.
-    pub fn probe(&self, store: &dyn Store, oldest: &(String, String)) -> Result<bool, SourceError> {
+    pub(crate) fn probe(
+        &self,
+        store: &dyn Store,
+        oldest: &(String, String),
+    ) -> Result<bool, SourceError> {
         let (folder, piece) = oldest;
         let probed = store.is_readable(folder, piece);
         if let Err(SourceError::Refused(why)) = &probed {

@@ -52,7 +52,7 @@ impl RestorableInventory {
 }
 
 #[cfg(test)]
-pub fn inspect(
+pub(crate) fn inspect(
     store: &Arc<dyn Store>,
     reads_all: bool,
 ) -> Result<RestorableInventory, ReplicaError> {

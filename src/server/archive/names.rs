@@ -78,18 +78,18 @@ impl FolderName {
     }
 
     /// The version of a folder that only a later program can read.
-    pub fn parse_unsupported_version(text: &str) -> Option<u32> {
+    pub(crate) fn parse_unsupported_version(text: &str) -> Option<u32> {
         let (version, rest) = text.strip_prefix('v')?.split_once("-t")?;
         let is_folder = rest.starts_with(|digit: char| digit.is_ascii_digit());
         version.parse().ok().filter(|version| is_folder && *version > VERSION)
     }
 
     /// Whether this is a folder name of any version of packmaster.
-    pub fn is_archive_folder(text: &str) -> bool {
+    pub(crate) fn is_archive_folder(text: &str) -> bool {
         FolderName::parse(text).is_some() || FolderName::parse_unsupported_version(text).is_some()
     }
 
-    pub fn is_version_1(&self) -> bool {
+    pub(crate) fn is_version_1(&self) -> bool {
         self.database_id.is_none()
     }
 
@@ -117,7 +117,7 @@ pub struct Piece {
 
 impl Piece {
     /// The piece with these bytes that follows `before`.
-    pub fn new_after(before: Option<&Piece>, bytes: &[u8]) -> Piece {
+    pub(crate) fn new_after(before: Option<&Piece>, bytes: &[u8]) -> Piece {
         let (from, parent) = before.map_or((0, Chain::ZERO), |before| (before.to, before.hash));
         let to = from + bytes.len() as u64;
         Piece { from, to, previous_hash: Some(parent), hash: piece_hash(Some(parent), bytes) }
@@ -141,7 +141,7 @@ impl Piece {
     }
 
     /// Whether `bytes` have the length and the hash of this piece.
-    pub fn matches_bytes(&self, bytes: &[u8]) -> bool {
+    pub(crate) fn matches_bytes(&self, bytes: &[u8]) -> bool {
         bytes.len() as u64 == self.len() && piece_hash(self.previous_hash, bytes) == self.hash
     }
 }

@@ -130,7 +130,7 @@ pub struct NextFolder {
 }
 
 impl PieceSummary {
-    pub fn chain_tip(&self) -> Option<&SealAndChainTip> {
+    pub(crate) fn chain_tip(&self) -> Option<&SealAndChainTip> {
         self.state.as_ref()?.seal_and_tip.as_ref()
     }
 
@@ -140,7 +140,7 @@ impl PieceSummary {
 }
 
 impl LastCompleteTransaction {
-    pub fn from_resume_point(reached: &ScanResumePoint) -> LastCompleteTransaction {
+    pub(crate) fn from_resume_point(reached: &ScanResumePoint) -> LastCompleteTransaction {
         let seal_and_tip = reached.sealed.map(|(seal, tip)| SealAndChainTip {
             generation: seal.generation.0,
             pack_cut_seq: seal.cut.0,
@@ -155,7 +155,7 @@ impl LastCompleteTransaction {
     }
 
     /// The state from which a scan can continue; None if a hash is malformed.
-    pub fn to_resume_point(&self) -> Option<ScanResumePoint> {
+    pub(crate) fn to_resume_point(&self) -> Option<ScanResumePoint> {
         let mut reached =
             ScanResumePoint { end: self.end, foreign: self.foreign, ..ScanResumePoint::default() };
         if let Some(last) = &self.seal_and_tip {

@@ -73,7 +73,7 @@ impl FormerRetention {
     }
 
     /// The longer one of this retention and `own_keep_us`, while this one lasts.
-    pub fn keep_us_at(self, now_us: u64, own_keep_us: u64) -> u64 {
+    pub(crate) fn keep_us_at(self, now_us: u64, own_keep_us: u64) -> u64 {
         match self.keep_us {
             _ if now_us >= self.until_us || own_keep_us == 0 => own_keep_us,
             0 => 0,

@@ -37,7 +37,7 @@ impl ArchiveProof {
     }
 
     /// Whether `store` still has that archive. Two disks that take turns at a path may have the same device and inode.
-    pub fn holds_in(&self, store: &Arc<dyn Store>) -> Result<bool, SourceError> {
+    pub(crate) fn holds_in(&self, store: &Arc<dyn Store>) -> Result<bool, SourceError> {
         let listing = ArchiveListing::from_store(store)?;
         Ok(listing.has(&self.folder, self.last_piece)
             && listing.folders.last().is_some_and(|last| last.name <= self.newest_folder))

@@ -16,7 +16,7 @@ use super::survey::ArchiveListing;
 
 /// Removes the folders that no state from `since_us` on needs. Returns how many folders were removed, if any, and the
 /// oldest remaining state.
-pub fn prune(
+pub(crate) fn prune(
     store: &Arc<dyn Store>,
     since_us: u64,
 ) -> Result<Option<(usize, TransactionRef)>, ReplicaError> {

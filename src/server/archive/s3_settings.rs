@@ -32,7 +32,7 @@ impl FromIterator<(String, String)> for AwsVariables {
 }
 
 impl AwsVariables {
-    pub fn from_environment() -> Result<AwsVariables, String> {
+    pub(crate) fn from_environment() -> Result<AwsVariables, String> {
         let mut settings = BTreeMap::new();
         for (name, value) in std::env::vars_os() {
             let Some(name) = name.to_str().filter(|name| name.starts_with("AWS_")) else {
@@ -48,7 +48,7 @@ impl AwsVariables {
     }
 
     /// Reads the keys in the credentials file, by the names of their variables. Empty if no such file is in use.
-    pub fn keys_in_file(&self) -> Result<BTreeMap<String, String>, String> {
+    pub(crate) fn keys_in_file(&self) -> Result<BTreeMap<String, String>, String> {
         let Some(path) = self.credentials_file() else { return Ok(BTreeMap::new()) };
         let profile = self.get("AWS_PROFILE").unwrap_or("default");
         std::fs::read(path)
@@ -63,7 +63,7 @@ impl AwsVariables {
     }
 
     /// Applies the variables, and then the keys of the credentials file.
-    pub fn apply_to_builder(
+    pub(crate) fn apply_to_builder(
         &self,
         mut builder: AmazonS3Builder,
         keys: &BTreeMap<String, String>,
@@ -78,7 +78,7 @@ impl AwsVariables {
 
     /// The name of the variable that sets the proxy for requests. Its value is not returned, since it may have a
     /// password.
-    pub fn proxy_env_var_name(&self, endpoint: Option<&Url>) -> Option<&'static str> {
+    pub(crate) fn proxy_env_var_name(&self, endpoint: Option<&Url>) -> Option<&'static str> {
         if self.get("AWS_PROXY_URL").is_some() {
             return Some("AWS_PROXY_URL");
         }
@@ -107,7 +107,7 @@ impl AwsVariables {
         matches!(value.as_str(), "1" | "true" | "on" | "yes" | "y")
     }
 
-    pub fn endpoint(&self) -> Result<Option<Url>, String> {
+    pub(crate) fn endpoint(&self) -> Result<Option<Url>, String> {
         let names = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"];
         let Some((name, text)) = names.iter().find_map(|name| Some((name, self.get(name)?))) else {
             return Ok(None);
@@ -129,7 +129,7 @@ impl AwsVariables {
     }
 
     /// Whether the keys are to come from this machine's IAM role, whose credentials only Amazon's own service accepts.
-    pub fn uses_instance_role(&self, has_endpoint: bool) -> Result<bool, String> {
+    pub(crate) fn uses_instance_role(&self, has_endpoint: bool) -> Result<bool, String> {
         let has = |name: &str| self.get(name).is_some();
         let has_other_source = has("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI")
             || DEPENDENT_VARIABLES.iter().any(|(one, other)| has(one) && has(other));
@@ -151,7 +151,7 @@ impl AwsVariables {
         }
     }
 
-    pub fn client_options(&self, is_plain: bool) -> Result<ClientOptions, String> {
+    pub(crate) fn client_options(&self, is_plain: bool) -> Result<ClientOptions, String> {
         let mut options = ClientOptions::new().with_timeout_disabled();
         let Some(path) = self.get("AWS_CA_BUNDLE") else {
             // A host without root certificates can still speak plain HTTP.

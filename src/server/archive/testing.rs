@@ -31,7 +31,7 @@ const MARK: &[u8] = b"value:";
 pub type Objects = BTreeMap<(String, String), Bytes>;
 
 #[derive(Default)]
-pub struct MemStore {
+pub(crate) struct MemStore {
     objects: Mutex<Objects>,
     /// What happens after this many more writes.
     event: Mutex<Option<(usize, Event)>>,
@@ -39,7 +39,7 @@ pub struct MemStore {
     keys: ArchiveEncryptionKeys,
 }
 
-pub enum Event {
+pub(crate) enum Event {
     /// All further writes fail.
     Outage,
     /// The next write stores other bytes.
@@ -57,7 +57,7 @@ impl MemStore {
     }
 
     /// A copy for somebody with these keys.
-    pub fn with_keys(&self, keys: ArchiveEncryptionKeys) -> Arc<MemStore> {
+    pub(crate) fn with_keys(&self, keys: ArchiveEncryptionKeys) -> Arc<MemStore> {
         Arc::new(MemStore {
             objects: Mutex::new(self.objects().clone()),
             keys,
@@ -134,13 +134,13 @@ impl Store for MemStore {
 }
 
 /// The number that the newest commit in a file has stored.
-pub fn value_in(file: &[u8]) -> Option<u64> {
+pub(crate) fn value_in(file: &[u8]) -> Option<u64> {
     let at = file.windows(MARK.len()).rposition(|bytes| bytes == MARK)? + MARK.len();
     std::str::from_utf8(&file[at..at + 8]).ok()?.parse().ok()
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Flavor {
+pub(crate) enum Flavor {
     /// A stock server's file.
     Plain,
     /// A file with a chain.
@@ -150,7 +150,7 @@ pub enum Flavor {
 
 /// A commit stores the time at which it is made, so its value is unique.
 #[derive(Clone)]
-pub struct Database {
+pub(crate) struct Database {
     pub flavor: Flavor,
     /// The files since the first, each with its identity.
     pub files: Vec<(String, Vec<u8>)>,

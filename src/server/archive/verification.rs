@@ -22,7 +22,7 @@ const DAILY_BYTES_MIN: u64 = 256 << 20;
 
 impl ArchiveHealthTracker {
     /// Whether `continue_verification` has something to do. `every_us` is the setting `scrub.every`.
-    pub fn is_verification_due(&self, every_us: u64, now_us: u64) -> bool {
+    pub(crate) fn is_verification_due(&self, every_us: u64, now_us: u64) -> bool {
         let verified_us = self.lock_report().verified_wall_us;
         let pass = self.with_verification_state(|pass| pass.clone());
         let is_due = pass.started_wall_us > 0
@@ -51,7 +51,7 @@ impl ArchiveHealthTracker {
     }
 
     /// Continues the pass until it ends, finds a bad piece, or has used up the budget.
-    pub fn continue_verification(
+    pub(crate) fn continue_verification(
         &self,
         store: &dyn Store,
         review: &InspectedListing,

@@ -213,12 +213,12 @@ impl Writer {
         Some((last.replica_copy_number, format!("{}/{}", last.folder, last.piece)))
     }
 
-    pub fn last_folder_and_length(&self) -> Option<(String, u64)> {
+    pub(crate) fn last_folder_and_length(&self) -> Option<(String, u64)> {
         self.last_archived_piece.as_ref().map(|last| (last.folder.to_string(), last.piece.to))
     }
 
     /// The number of objects before the newest folder at the last listing; None if a new listing is due.
-    pub fn older_object_count(&self) -> Option<usize> {
+    pub(crate) fn older_object_count(&self) -> Option<usize> {
         let (_, older) = self.cached_listing.as_ref()?.folders.split_last()?;
         Some(older.iter().map(Folder::object_count).sum())
     }
@@ -286,7 +286,7 @@ impl Writer {
     }
 
     /// The generation and seq at which the archive ends; None unless it belongs to the cluster with this origin.
-    pub fn last_generation_and_seq(
+    pub(crate) fn last_generation_and_seq(
         &mut self,
         origin: Option<Origin>,
     ) -> Result<Option<(u64, u64)>> {

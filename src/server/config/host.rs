@@ -10,7 +10,7 @@ use crate::security::{PemFilePaths, Role};
 use HostConfigProblem::{Odd, Wrong};
 
 #[derive(Debug, PartialEq)]
-pub enum HostConfigProblem {
+pub(crate) enum HostConfigProblem {
     /// The configuration cannot work, so the node does not start.
     Wrong(String),
     /// The configuration is questionable, but may be intended.
@@ -26,7 +26,7 @@ pub struct HostSystemFiles {
 }
 
 impl HostSystemFiles {
-    pub fn this() -> HostSystemFiles {
+    pub(crate) fn this() -> HostSystemFiles {
         HostSystemFiles {
             hosts: procfs::read_table("/etc/hosts"),
             fstab: procfs::read_table("/etc/fstab"),
@@ -55,7 +55,7 @@ impl HostSystemFiles {
 }
 
 impl Config {
-    pub fn findings(&self, host: &HostSystemFiles) -> Vec<HostConfigProblem> {
+    pub(crate) fn findings(&self, host: &HostSystemFiles) -> Vec<HostConfigProblem> {
         let mut found = Vec::new();
         self.check_data_and_log_paths(host, &mut found);
         self.check_peer_addresses(host, &mut found);
@@ -66,7 +66,7 @@ impl Config {
     }
 
     /// Whether other hosts can connect to the peer port without a certificate.
-    pub fn peer_port_is_open(&self, host: &HostSystemFiles) -> bool {
+    pub(crate) fn peer_port_is_open(&self, host: &HostSystemFiles) -> bool {
         let is_loopback = |(name, _): (&str, u16)| host.is_loopback(name);
         let is_exposed = !host_and_port(&self.listen.peer).is_some_and(is_loopback);
         is_exposed && !matches!(self.tls, Tls::Required(_))

@@ -26,7 +26,7 @@ impl Networks {
     }
 
     /// Whether there is no list, so that every address is allowed.
-    pub fn is_everybody(&self) -> bool {
+    pub(crate) fn is_everybody(&self) -> bool {
         self.0.is_none()
     }
 

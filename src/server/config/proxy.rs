@@ -166,7 +166,7 @@ fn check_node_addresses(nodes: &[String]) -> Result<(), ConfigError> {
 
 impl ProxyConfig {
     /// Warnings about addresses that everybody can use.
-    pub fn findings(&self, host: &HostSystemFiles) -> Vec<HostConfigProblem> {
+    pub(crate) fn findings(&self, host: &HostSystemFiles) -> Vec<HostConfigProblem> {
         protection::exposed_port_warnings(&self.durus, &self.allow, &self.listeners, host)
     }
 }

@@ -6,7 +6,7 @@ use packmaster_core::admin::render::secrets::{
 use toml::{Table, Value};
 
 /// The text of a configuration and its `--set` arguments, without comments and without values that may be secret.
-pub fn redacted(text: &str, overrides: &[String]) -> String {
+pub(crate) fn redacted(text: &str, overrides: &[String]) -> String {
     let mut table: Table = text.parse().unwrap_or_default();
     redact_table(&mut table, &NON_SECRET_KEYS);
     let settings = overrides.iter().filter(|given| given.contains('='));

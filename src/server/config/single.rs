@@ -81,7 +81,7 @@ impl SingleNodeArgs {
 }
 
 /// Returns the text of a checked configuration.
-pub fn generate_config_text(options: &SingleNodeArgs) -> Result<String, ConfigError> {
+pub(crate) fn generate_config_text(options: &SingleNodeArgs) -> Result<String, ConfigError> {
     let raw = build_raw_config(options)?;
     let given = options.file.clone().unwrap_or_default();
     let text = raw.to_toml();

@@ -151,7 +151,7 @@ pub fn lock(home: &EnrolmentDirectory) -> Result<DirLock> {
 }
 
 /// A proxy's certificate and addresses are those of its cluster, also in a copy of a whole site.
-pub fn refuse_copied_proxy(home: &EnrolmentDirectory) -> Result<()> {
+pub(crate) fn refuse_copied_proxy(home: &EnrolmentDirectory) -> Result<()> {
     let Some(original) = originals_of(home, &[]).into_iter().next() else { return Ok(()) };
     refuse(format!(
         "{}. It does not start, since its clients would change the database of that proxy. Delete the copy, and run \

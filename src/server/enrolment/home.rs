@@ -72,7 +72,7 @@ impl EnrolmentDirectory {
     }
 
     /// The home that contains these certificate files; None if they are not in a home.
-    pub fn containing_cert_files(files: &PemFilePaths) -> Option<EnrolmentDirectory> {
+    pub(crate) fn containing_cert_files(files: &PemFilePaths) -> Option<EnrolmentDirectory> {
         let tls = files.cert.parent().filter(|tls| tls.ends_with(TLS_DIRECTORY_NAME))?;
         if !tls.join(METADATA_FILE_NAME).exists() {
             return None;
@@ -152,7 +152,7 @@ impl EnrolmentDirectory {
     }
 
     /// Keeps this directory from starting, also with release 0.6.0.
-    pub fn mark_replaced_by(&self, copy: &EnrolmentDirectory) -> Result<()> {
+    pub(crate) fn mark_replaced_by(&self, copy: &EnrolmentDirectory) -> Result<()> {
         let text = format!("{}{}\n", records::REPLACED_TEXT, copy.0.display());
         replace_file(&records::removal_path(self), &text, 0o644)
     }

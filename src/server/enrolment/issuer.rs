@@ -128,7 +128,7 @@ impl Issuer {
     }
 
     /// Whether this node has the key of the newest CA that it trusts.
-    pub fn has_key(&self) -> bool {
+    pub(crate) fn has_key(&self) -> bool {
         self.open_ca().is_ok()
     }
 

@@ -78,7 +78,7 @@ impl DirectoryKind {
     }
 
     /// For a node that is configured by hand, which may have a marker beside its `configuration`.
-    pub fn with_configuration(
+    pub(crate) fn with_configuration(
         home: &EnrolmentDirectory,
         configuration: Option<&Path>,
     ) -> DirectoryKind {

@@ -44,7 +44,7 @@ impl ImportedFileStamp {
     }
 
     /// Whether the file is known to be in use. See `usage`.
-    pub fn is_used(&self) -> bool {
+    pub(crate) fn is_used(&self) -> bool {
         self.usage() == Usage::Used
     }
 

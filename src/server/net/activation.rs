@@ -10,7 +10,7 @@ use rustix::net::sockopt::socket_acceptconn;
 
 /// Why a socket that systemd has passed cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub enum ActivationError {
+pub(crate) enum ActivationError {
     #[error(
         "socket {number} passed by systemd is neither a TCP nor a Unix stream socket ({source}): use only \
          ListenStream="
@@ -23,14 +23,14 @@ pub enum ActivationError {
     NotListening { number: usize },
 }
 
-pub enum SystemdListener {
+pub(crate) enum SystemdListener {
     Tcp(TcpListener),
     Unix(UnixListener),
 }
 
 /// Takes all passed sockets. It removes the variables from the environment, so it must be called only once, before
 /// other threads exist.
-pub fn take_systemd_listeners() -> Result<Vec<SystemdListener>, ActivationError> {
+pub(crate) fn take_systemd_listeners() -> Result<Vec<SystemdListener>, ActivationError> {
     let mut given = ListenFd::from_env();
     let mut passed = Vec::new();
     for number in 0..given.len() {

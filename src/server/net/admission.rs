@@ -12,7 +12,7 @@ use crate::telemetry::log::LogThrottle;
 
 /// The kinds of port, each of which has its own list of allowed networks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PortKind {
+pub(crate) enum PortKind {
     Durus,
     Peer,
     Http,
@@ -31,7 +31,7 @@ impl PortKind {
 }
 
 /// Checks the address of each connection against its port's allowed networks, and counts and logs refusals.
-pub struct IpAllowlistFilter {
+pub(crate) struct IpAllowlistFilter {
     log: Logger,
     /// In the order of `PortKind::ALL`.
     allowlists: [PortAllowlist; 3],
@@ -57,14 +57,14 @@ impl IpAllowlistFilter {
     }
 
     /// Whether a host may connect. If not, the caller closes the connection.
-    pub fn admits(&self, port: PortKind, from: IpAddr) -> bool {
+    pub(crate) fn admits(&self, port: PortKind, from: IpAddr) -> bool {
         let networks = &self.allowlists[port as usize].allowed_networks;
         let list = format_args!("listen.allow.{}", port.config_key());
         self.admits_by_networks(port, from, networks, &list)
     }
 
     /// Like `admits`, with a listener's own `networks`, which the log calls `list`.
-    pub fn admits_by_networks(
+    pub(crate) fn admits_by_networks(
         &self,
         port: PortKind,
         from: IpAddr,
@@ -83,7 +83,7 @@ impl IpAllowlistFilter {
     }
 
     /// Counts and logs a connection that is denied because it has no TLS that this port accepts.
-    pub fn record_tls_denial(&self, port: PortKind, from: &str, why: &str) {
+    pub(crate) fn record_tls_denial(&self, port: PortKind, from: &str, why: &str) {
         self.count_denial(port);
         if let Some(left_out) = self.allowlists[port as usize].tls_denial_log_throttle.admit_line()
         {
@@ -93,12 +93,12 @@ impl IpAllowlistFilter {
     }
 
     /// Counts a denied connection that the caller logs.
-    pub fn count_denial(&self, port: PortKind) {
+    pub(crate) fn count_denial(&self, port: PortKind) {
         self.allowlists[port as usize].denied_count.fetch_add(1, Ordering::Relaxed);
     }
 
     /// How many connections each port has denied since this process started.
-    pub fn denied_counts_by_port(&self) -> [(&'static str, u64); 3] {
+    pub(crate) fn denied_counts_by_port(&self) -> [(&'static str, u64); 3] {
         let denied = |port| self.allowlists[port as usize].denied_count.load(Ordering::Relaxed);
         PortKind::ALL.map(|port| (port.config_key(), denied(port)))
     }

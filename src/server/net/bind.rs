@@ -22,7 +22,7 @@ use crate::config::{DurusAddress, UnixSocketPermissions, host_and_port};
 
 /// Why a listening socket cannot be opened. `key` is its key in the configuration.
 #[derive(Debug, thiserror::Error)]
-pub enum BindError {
+pub(crate) enum BindError {
     #[error("cannot listen on {name} ({key}): {source}{}", bind_error_advice(.name, source))]
     Socket { key: &'static str, name: String, source: io::Error },
     #[error("cannot listen on {name} ({key}): {source}")]
@@ -66,7 +66,7 @@ fn bind_error_advice(name: &str, error: &io::Error) -> String {
 }
 
 /// One of the addresses to which Durus clients can connect.
-pub struct BoundDurusListener {
+pub(crate) struct BoundDurusListener {
     /// The address as configured, for the log.
     pub name: String,
     // Fields are dropped in this order.
@@ -80,13 +80,13 @@ enum ListeningSocket {
 }
 
 /// Binds HOST:PORT, for the peers or the pages.
-pub async fn bind_tcp(key: &'static str, address: &str) -> Result<TcpListener, BindError> {
+pub(crate) async fn bind_tcp(key: &'static str, address: &str) -> Result<TcpListener, BindError> {
     let failed = |source| BindError::Socket { key, name: address.to_string(), source };
     TcpListener::bind(address).await.map_err(failed)
 }
 
 /// Fails if HOST in HOST:PORT is not an address of this machine now, as after a boot without a network. Ignores PORT.
-pub fn check_local(key: &'static str, address: &str) -> Result<(), BindError> {
+pub(crate) fn check_local(key: &'static str, address: &str) -> Result<(), BindError> {
     let bind_any_port = || {
         let mut found = Vec::from_iter(address.to_socket_addrs()?);
         found.iter_mut().for_each(|address| address.set_port(0));
@@ -95,7 +95,7 @@ pub fn check_local(key: &'static str, address: &str) -> Result<(), BindError> {
     bind_any_port().map_err(|source| BindError::Socket { key, name: address.to_string(), source })
 }
 
-pub async fn bind_durus(
+pub(crate) async fn bind_durus(
     key: &'static str,
     address: &DurusAddress,
     permissions: &UnixSocketPermissions,
@@ -121,7 +121,7 @@ pub async fn bind_durus(
 }
 
 /// Takes a socket from systemd, which also owns the files of its Unix sockets.
-pub fn adopt_systemd_listener(
+pub(crate) fn adopt_systemd_listener(
     number: usize,
     passed: SystemdListener,
 ) -> Result<BoundDurusListener, BindError> {
@@ -148,7 +148,10 @@ pub fn adopt_systemd_listener(
 }
 
 /// Takes a socket from the previous process, where it had this name.
-pub fn adopt_inherited_listener(name: String, socket: OwnedFd) -> io::Result<BoundDurusListener> {
+pub(crate) fn adopt_inherited_listener(
+    name: String,
+    socket: OwnedFd,
+) -> io::Result<BoundDurusListener> {
     let socket = match rustix::net::sockopt::socket_domain(&socket)? {
         rustix::net::AddressFamily::UNIX => ListeningSocket::Unix(unix(socket.into())?),
         _ => ListeningSocket::Tcp(TcpListener::from_std(socket.into())?),
@@ -204,14 +207,14 @@ impl BoundDurusListener {
 }
 
 /// An accepted connection from which nothing was read yet.
-pub enum AcceptedStream {
+pub(crate) enum AcceptedStream {
     Tcp(TcpStream),
     Unix(UnixStream),
 }
 
 /// A client's connection. The core's thread reads it and writes short answers. A task writes what the connection does
 /// not accept at once.
-pub struct ClientSocket(AsyncFd<OwnedFd>);
+pub(crate) struct ClientSocket(AsyncFd<OwnedFd>);
 
 impl ClientSocket {
     pub fn of(accepted: AcceptedStream) -> io::Result<ClientSocket> {
@@ -231,7 +234,7 @@ impl ClientSocket {
 
     /// Returns how many bytes the connection accepted at once. Errors are left to the task that waits for this
     /// connection.
-    pub fn try_write(&self, parts: &[Bytes]) -> usize {
+    pub(crate) fn try_write(&self, parts: &[Bytes]) -> usize {
         let slices: Vec<IoSlice<'_>> = parts.iter().map(|part| IoSlice::new(part)).collect();
         rustix::io::writev(self, &slices).unwrap_or(0)
     }

@@ -23,7 +23,7 @@ use crate::security::{CertFilesStamp, DAY, PemFilePaths, ReloadableTlsCredential
 pub(crate) const CERT_FILES_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Reloads this node's certificate when its files change, and warns before it expires.
-pub struct CertificateWatch {
+pub(crate) struct CertificateWatch {
     keys: Arc<ReloadableTlsCredentials>,
     /// The stamp of the files when they were last read. `stamp_at_last_poll` is their stamp at the last poll.
     stamp_at_last_load: CertFilesStamp,
@@ -63,7 +63,7 @@ impl CertificateWatch {
     }
 
     /// Logs the warnings about the certificate, for a process that has not checked its configuration as a node does.
-    pub fn log_startup_warnings(&self, log: &Logger) {
+    pub(crate) fn log_startup_warnings(&self, log: &Logger) {
         warn_of_expiry(&self.keys, log);
         self.keys.get().unused_lists.iter().for_each(|list| warn!(log, "{}", list));
     }

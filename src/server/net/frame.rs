@@ -13,7 +13,7 @@ use packmaster_proto::control::Lane;
 use prost::Message;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-pub const HELLO_BYTES_MAX: u32 = 4 << 10;
+pub(crate) const HELLO_BYTES_MAX: u32 = 4 << 10;
 /// Greatest length of a frame that may carry a client's commit, which is one message. Half of it is for the records,
 /// the rest for their framing and the list of objects that the client may have read.
 const COMMIT_FRAME_BYTES_MAX: u32 = 2 * TRANSACTION_BYTES_MOST as u32;
@@ -36,7 +36,7 @@ pub enum FrameError {
     Malformed { what: &'static str, source: prost::DecodeError },
 }
 
-pub fn bytes_max(lane: Lane) -> u32 {
+pub(crate) fn bytes_max(lane: Lane) -> u32 {
     match lane {
         // A registration contains the oids that all sessions of a node hold.
         Lane::Live | Lane::Requests => COMMIT_FRAME_BYTES_MAX,
@@ -99,7 +99,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     }
 
     /// The stream, and the bytes that were read after the last frame.
-    pub fn into_parts(self) -> (R, BytesMut) {
+    pub(crate) fn into_parts(self) -> (R, BytesMut) {
         (self.source, self.buf)
     }
 }
@@ -128,7 +128,7 @@ pub fn take(buf: &mut BytesMut, max: u32) -> Result<FrameParseOutcome, FrameErro
 }
 
 /// Checks what is left at the end of the stream. A partial frame is an error.
-pub fn check_no_partial_frame(rest: &[u8]) -> Result<(), FrameError> {
+pub(crate) fn check_no_partial_frame(rest: &[u8]) -> Result<(), FrameError> {
     match rest.len() {
         0 => Ok(()),
         got => Err(FrameError::Truncated { got }),

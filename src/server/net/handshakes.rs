@@ -26,7 +26,7 @@ const LOW_PRIORITY_QUEUE_MAX: usize = 16;
 const HANDSHAKE_THREAD_NICE: i32 = 10;
 
 /// Decides whether a TLS handshake of one port runs at normal priority, or on the thread of low priority.
-pub struct TlsHandshakeScheduler {
+pub(crate) struct TlsHandshakeScheduler {
     /// When the present second began, and the number of handshakes since then, over all connections.
     count_in_current_second: Mutex<(Instant, u32)>,
     low_priority_queue_slots: Arc<Semaphore>,

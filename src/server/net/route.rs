@@ -30,7 +30,7 @@ const SILENT_ADDRESSES_MAX: usize = 8;
 
 /// Why an attempt to connect to a peer has failed.
 #[derive(Debug, PartialEq)]
-pub enum ConnectFailure {
+pub(crate) enum ConnectFailure {
     /// All addresses of the peer refuse, so it is not running.
     Refused,
     /// A new process answers, which has no core yet. So the previous process has exited.
@@ -74,7 +74,7 @@ impl From<io::Error> for ConnectFailure {
 type LookUp = JoinHandle<io::Result<Vec<SocketAddr>>>;
 
 /// Opens connections to one HOST:PORT, and remembers which of the host's addresses has worked.
-pub struct PeerConnector {
+pub(crate) struct PeerConnector {
     address: String,
     state: Mutex<PeerConnectorState>,
 }
@@ -106,7 +106,7 @@ impl PeerConnector {
     /// Runs an attempt to connect to a peer whose connection was just lost. If it takes long, a second attempt checks
     /// whether the port refuses. The first one's packet may have been dropped, and TCP resends it only after a second.
     /// Or it may use the same ports as an earlier connection in TIME_WAIT, which delays the refusal by 10 ms.
-    pub async fn race_with_refusal_probe<T>(
+    pub(crate) async fn race_with_refusal_probe<T>(
         &self,
         attempt: impl Future<Output = Result<T, ConnectFailure>>,
     ) -> Result<T, ConnectFailure> {
@@ -121,7 +121,7 @@ impl PeerConnector {
     }
 
     /// Records that the last connection got no hello, so that its address is tried last from now on.
-    pub fn mark_last_address_silent(&self) {
+    pub(crate) fn mark_last_address_silent(&self) {
         let mut state = lock(&self.state);
         let Some(address) = state.last_working_address.take() else { return };
         state.silent_addresses.retain(|mute| *mute != address);
@@ -132,7 +132,7 @@ impl PeerConnector {
     }
 
     /// Records that the peer answered on the last connection, and forgets the addresses that sent no hello.
-    pub fn clear_silent_addresses(&self) {
+    pub(crate) fn clear_silent_addresses(&self) {
         lock(&self.state).silent_addresses.clear();
     }
 

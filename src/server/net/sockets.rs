@@ -21,7 +21,7 @@ const CLIENT_KEEPALIVE_PROBES: u32 = 120;
 
 /// Options for a client's connection: data is sent without delay. An idle client is never disconnected, as with a stock
 /// server, and its connection survives a network failure of up to two hours.
-pub fn set_client_tcp_options(stream: &TcpStream) -> io::Result<()> {
+pub(crate) fn set_client_tcp_options(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     sockopt::set_socket_keepalive(stream, true)?;
     sockopt::set_tcp_keepidle(stream, CLIENT_KEEPALIVE_INTERVAL)?;
@@ -31,7 +31,7 @@ pub fn set_client_tcp_options(stream: &TcpStream) -> io::Result<()> {
 }
 
 /// Options for a connection between nodes: also notices a dead peer when nothing is sent.
-pub fn tune(stream: &TcpStream) -> io::Result<()> {
+pub(crate) fn tune(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     sockopt::set_socket_keepalive(stream, true)?;
     sockopt::set_tcp_keepidle(stream, UNACKNOWLEDGED_TIMEOUT)?;
@@ -47,24 +47,24 @@ pub(crate) fn tune_for_tool(stream: &TcpStream) -> io::Result<()> {
 }
 
 /// The signal to stop. Dropping it gives the signal as well.
-pub struct ShutdownSender(watch::Sender<bool>);
+pub(crate) struct ShutdownSender(watch::Sender<bool>);
 
 #[derive(Clone)]
-pub struct ShutdownReceiver(watch::Receiver<bool>);
+pub(crate) struct ShutdownReceiver(watch::Receiver<bool>);
 
 impl ShutdownSender {
-    pub fn pair() -> (ShutdownSender, ShutdownReceiver) {
+    pub(crate) fn pair() -> (ShutdownSender, ShutdownReceiver) {
         let (sender, receiver) = watch::channel(false);
         (ShutdownSender(sender), ShutdownReceiver(receiver))
     }
 
-    pub fn request_shutdown(&self) {
+    pub(crate) fn request_shutdown(&self) {
         self.0.send_replace(true);
     }
 }
 
 impl ShutdownReceiver {
-    pub async fn wait_for_shutdown(&self) {
+    pub(crate) async fn wait_for_shutdown(&self) {
         // An error means that the sender was dropped, which counts as the signal.
         let _ = self.0.clone().wait_for(|stop| *stop).await;
     }

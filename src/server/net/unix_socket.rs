@@ -17,7 +17,7 @@ use crate::config::UnixSocketPermissions;
 
 /// Why a Unix socket cannot be opened. Each message includes the remedy.
 #[derive(Debug, thiserror::Error)]
-pub enum UnixError {
+pub(crate) enum UnixError {
     #[error("another process listens on it: stop that process, or choose another path")]
     InUse,
     #[error("the path exists but is not a socket: move it away, or choose another path")]

@@ -38,7 +38,7 @@ use crate::bound_fs;
 use crate::config::Config;
 use crate::config::memory::limit_for_core;
 use crate::disk::release::drop_in_background;
-pub use crate::net::ServeError;
+pub(crate) use crate::net::ServeError;
 use crate::net::activation::SystemdListener;
 use crate::net::admission::IpAllowlistFilter;
 use crate::net::bind::{self, BoundDurusListener};
@@ -48,7 +48,7 @@ use crate::runtime::reactor::{InputSender, Reactor};
 use crate::runtime::readers::Readers;
 use crate::runtime::run_loop::{ActionSink, Clock, Machine};
 use crate::runtime::systemd::Watchdog;
-pub use crate::runtime::threads::RaftStore;
+pub(crate) use crate::runtime::threads::RaftStore;
 use crate::runtime::threads::{JobThreads, RaftWork, Worker};
 use crate::runtime::{STOP_WITHIN, readers, run_loop, systemd, threads};
 use crate::security::TransportSecurity;
@@ -67,7 +67,7 @@ const STOP_TIMEOUT_AFTER_STDIN_EOF: Duration = Duration::from_secs(10);
 
 /// Why the node stopped.
 #[derive(Debug, PartialEq)]
-pub struct NodeExitOutcome {
+pub(crate) struct NodeExitOutcome {
     pub reason: String,
     pub cause: ExitCause,
     /// The node must be started again.
@@ -83,10 +83,10 @@ impl NodeExitOutcome {
 }
 
 /// The pages of the HTTP port.
-pub type Pages = Box<dyn FnOnce(AdminGateway) -> axum::Router + Send>;
+pub(crate) type Pages = Box<dyn FnOnce(AdminGateway) -> axum::Router + Send>;
 
 /// The configuration, disks, sockets and telemetry that a node needs to run its core.
-pub struct NodeResources {
+pub(crate) struct NodeResources {
     pub config: Arc<Config>,
     pub limits: Arc<LimitHitCounters>,
     pub admission: Arc<IpAllowlistFilter>,
@@ -103,7 +103,7 @@ pub struct NodeResources {
 }
 
 /// The input of a running node, for signals and tests.
-pub struct CoreInputChannel {
+pub(crate) struct CoreInputChannel {
     pub to_core: InputSender,
     pub(crate) reactor: Reactor,
 }
@@ -188,7 +188,7 @@ pub fn runtime() -> Result<Runtime, ServeError> {
 }
 
 /// SIGTERM and SIGINT trigger `stop`. At the second signal the process exits at once.
-pub fn stop_on_signals(
+pub(crate) fn stop_on_signals(
     runtime: &Runtime,
     stop: Arc<ShutdownSender>,
     log: Logger,
@@ -215,7 +215,7 @@ pub fn stop_on_signals(
 
 /// SIGHUP opens the log file again and notifies `hung_up`. SIGUSR1 and SIGUSR2 do nothing, instead of ending the
 /// process.
-pub fn reopen_log_on_sighup(
+pub(crate) fn reopen_log_on_sighup(
     runtime: &Runtime,
     reopen: LogReopenTrigger,
     hung_up: Arc<Notify>,
@@ -243,7 +243,7 @@ pub fn reopen_log_on_sighup(
 
 /// Triggers `stop` when standard input ends, and exits if the node does not stop in time: the program that started the
 /// node is gone and can no longer kill it. A process that `is_starting` exits at once.
-pub fn stop_on_stdin_eof(
+pub(crate) fn stop_on_stdin_eof(
     stop: Arc<ShutdownSender>,
     is_starting: impl Fn() -> bool + Send + 'static,
     log: Logger,

@@ -24,7 +24,7 @@ const POLL_EVENTS_MAX: usize = 256;
 const WAKER_TOKEN: Token = Token(usize::MAX);
 
 /// A socket that the core's thread reads.
-pub trait SocketInputSource: Send {
+pub(crate) trait SocketInputSource: Send {
     fn fd(&self) -> BorrowedFd<'_>;
 
     /// Reads once, into `buf`. `ending` means that the other side seems to have closed; only reading to the end
@@ -34,7 +34,7 @@ pub trait SocketInputSource: Send {
 
 /// What to do next with a source.
 #[derive(Debug, PartialEq, Eq)]
-pub enum ReadStatus {
+pub(crate) enum ReadStatus {
     /// There may be more data.
     More,
     /// Everything has been read for now, or the source must wait for `InputSender::resume`.
@@ -45,7 +45,7 @@ pub enum ReadStatus {
 
 /// Identifies a `SocketInputSource` within its reactor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct SourceId(u64);
+pub(crate) struct SourceId(u64);
 
 /// What other threads send to the reactor: inputs for the core, or a change of a source.
 enum QueueEntry {
@@ -58,7 +58,7 @@ enum QueueEntry {
 
 /// Sends inputs to the core, from any thread or task. Never waits. After the core has ended, inputs are dropped.
 #[derive(Clone)]
-pub struct InputSender {
+pub(crate) struct InputSender {
     queue: Sender<QueueEntry>,
     is_asleep: Arc<AtomicBool>,
     waker: Arc<Waker>,
@@ -92,21 +92,21 @@ impl InputSender {
     }
 
     /// The core gets these inputs in the same round.
-    pub fn put_all(&self, inputs: impl Iterator<Item = Input>) {
+    pub(crate) fn put_all(&self, inputs: impl Iterator<Item = Input>) {
         self.enqueue_and_wake(QueueEntry::Inputs(inputs.collect()));
     }
 
     /// Starts to read a source, after all inputs that were sent before.
-    pub fn attach(&self, source: Box<dyn SocketInputSource>) -> AttachedSourceGuard {
+    pub(crate) fn attach(&self, source: Box<dyn SocketInputSource>) -> AttachedSourceGuard {
         self.attach_as(self.allocate_source_id(), source)
     }
 
     /// Allocates the id of a source, for callers that need it before the source is attached.
-    pub fn allocate_source_id(&self) -> SourceId {
+    pub(crate) fn allocate_source_id(&self) -> SourceId {
         SourceId(self.next_source_id.fetch_add(1, Ordering::Relaxed))
     }
 
-    pub fn attach_as(
+    pub(crate) fn attach_as(
         &self,
         id: SourceId,
         source: Box<dyn SocketInputSource>,
@@ -139,7 +139,7 @@ impl InputSender {
 }
 
 /// The owner's side of a source. Dropping it stops the reading, before any input that is sent later.
-pub struct AttachedSourceGuard {
+pub(crate) struct AttachedSourceGuard {
     id: SourceId,
     to_core: InputSender,
 }
@@ -151,7 +151,7 @@ impl Drop for AttachedSourceGuard {
 }
 
 /// Collects the core's inputs from its queue and from the attached sockets.
-pub struct Reactor {
+pub(crate) struct Reactor {
     poll: Poll,
     events: Events,
     queue_receiver: Receiver<QueueEntry>,
@@ -212,13 +212,13 @@ impl Registration {
 
 impl Reactor {
     /// Sets how long to poll before sleeping, while pauses are short.
-    pub fn set_busy_poll(&mut self, longest: Duration) {
+    pub(crate) fn set_busy_poll(&mut self, longest: Duration) {
         self.busy_poll_duration = longest;
     }
 
     /// Waits for inputs, but not longer than `wait`, and appends them to `out`. Returns false if no input is pending
     /// and no sender is left.
-    pub fn poll_inputs(&mut self, wait: Duration, out: &mut Vec<Input>) -> bool {
+    pub(crate) fn poll_inputs(&mut self, wait: Duration, out: &mut Vec<Input>) -> bool {
         let took_some = self.drain_queue(out);
         let idle = out.is_empty() && self.readable_sources.is_empty();
         if idle && !took_some {

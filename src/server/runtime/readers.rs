@@ -35,7 +35,7 @@ const WAIT_FOR_SYNC_MAX: Duration = Duration::from_millis(5);
 const SYNC_POLL_INTERVAL: Duration = Duration::from_micros(50);
 
 /// The state of the data disk's syncs, which its thread shares with the readers.
-pub struct DiskSyncActivity {
+pub(crate) struct DiskSyncActivity {
     created_at: Instant,
     is_syncing: AtomicBool,
     /// When the last sync ended, in microseconds since `created_at`; 0: there was none.
@@ -56,11 +56,11 @@ impl Default for DiskSyncActivity {
 }
 
 impl DiskSyncActivity {
-    pub fn on_sync_started(&self) {
+    pub(crate) fn on_sync_started(&self) {
         self.is_syncing.store(true, Ordering::Relaxed);
     }
 
-    pub fn on_sync_ended(&self) {
+    pub(crate) fn on_sync_ended(&self) {
         self.ended_us.store(self.created_at.elapsed().as_micros() as u64, Ordering::Relaxed);
         self.is_syncing.store(false, Ordering::Relaxed);
     }

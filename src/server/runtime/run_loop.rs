@@ -29,7 +29,7 @@ const LONG_STEP_DEBUG_THRESHOLD: Duration = Duration::from_millis(10);
 const LONG_STEP_WARN_THRESHOLD: Duration = Duration::from_millis(100);
 
 /// What the loop drives: the core, or a substitute in tests.
-pub trait Machine {
+pub(crate) trait Machine {
     fn step(&mut self, now: Now, input: Input, poll: PollTiming, out: &mut Vec<Action>);
     /// The time at which the loop must run the step for `Tick`, in the time of `Now::mono_us`; `u64::MAX`: never.
     fn deadline(&self) -> u64;
@@ -46,7 +46,7 @@ pub trait Machine {
 }
 
 /// Receives the actions.
-pub trait ActionSink<E> {
+pub(crate) trait ActionSink<E> {
     fn dispatch(&mut self, action: Action) -> ControlFlow<E>;
 
     /// No more actions come for now, so everything that was held back must be sent.
@@ -67,7 +67,7 @@ impl<E, F: FnMut(Action) -> ControlFlow<E>> ActionSink<E> for F {
 
 /// The clocks of this process.
 #[derive(Clone, Copy)]
-pub struct Clock {
+pub(crate) struct Clock {
     start_instant: Instant,
 }
 

@@ -76,7 +76,7 @@ pub enum StatusKind {
 const RUNNING_STATUS_PREFIX: &str = "running";
 const CANNOT_START_PREFIX: &str = "cannot start";
 /// How the status text of a node begins while the members do not admit it.
-pub const CANNOT_JOIN: &str = "cannot join yet";
+pub(crate) const CANNOT_JOIN: &str = "cannot join yet";
 
 impl StatusKind {
     pub fn of(text: &str) -> StatusKind {
@@ -99,14 +99,14 @@ pub(crate) fn report_start_failure(why: &dyn std::fmt::Display) {
 }
 
 /// Sets the line that `systemctl status` shows while the run loop does not run.
-pub fn set_status_text(text: &str) {
+pub(crate) fn set_status_text(text: &str) {
     *lock(&RUNNING_STATUS_TEXT) = None;
     // Each line would be a message of its own.
     notify_systemd(&[Status(&text.replace('\n', " "))]);
 }
 
 /// Reports that the process is ready but waits indefinitely outside its run loop. Suspends the watchdog.
-pub fn report_ready_waiting(text: &str) {
+pub(crate) fn report_ready_waiting(text: &str) {
     set_status_text(text);
     notify_systemd(&[Ready]);
     if sd_notify::watchdog_enabled().is_some() {
@@ -120,7 +120,7 @@ fn set_watchdog_timeout(limit: Duration) {
 }
 
 /// Reports that the process is stopping. From now on the unit's `TimeoutStopSec` applies instead of the watchdog.
-pub fn report_stopping(why: &str) {
+pub(crate) fn report_stopping(why: &str) {
     notify_systemd(&[Stopping]);
     set_status_text(&format!("stopping: {why}"));
 }
@@ -132,7 +132,7 @@ fn notify_systemd(states: &[NotifyState<'_>]) {
 
 /// The run loop's end of systemd's watchdog. The default is never due.
 #[derive(Default)]
-pub struct Watchdog(Option<WatchdogPinger>);
+pub(crate) struct Watchdog(Option<WatchdogPinger>);
 
 /// The schedule and the channel for keepalives to systemd's watchdog.
 struct WatchdogPinger {

@@ -35,7 +35,7 @@ use super::share::{Priority, ThreadCpuSample};
 use crate::disk::bound;
 
 /// The Raft log as its thread uses it.
-pub trait RaftStore: Send {
+pub(crate) trait RaftStore: Send {
     /// Makes a record durable.
     fn append(&mut self, record: &RaftRecord) -> Result<(), DiskError>;
     /// Rewrites the log's files if one was removed, renamed or is found damaged. Returns true if they were rewritten.
@@ -50,14 +50,14 @@ const CHECKSUM_SAVE_INTERVAL: Duration = Duration::from_secs(5);
 const JOB_NICE: i32 = 15;
 
 /// A thread with its queue of work.
-pub struct Worker<T> {
+pub(crate) struct Worker<T> {
     queue: Sender<T>,
     /// Receives whether all work succeeded, when the thread has ended.
     result_receiver: Receiver<bool>,
 }
 
 impl<T> Worker<T> {
-    pub fn give(&self, work: T) {
+    pub(crate) fn give(&self, work: T) {
         self.queue.send(work).expect("a worker ends only when its queue is closed");
     }
 
@@ -89,7 +89,7 @@ impl<T> Worker<T> {
 
 /// Performs disk tasks. The tasks that wait share their syncs, up to a `BatchLimit`. If several came together
 /// recently, the thread first yields to others, since their tasks may share the sync as well.
-pub fn start_disk_worker(
+pub(crate) fn start_disk_worker(
     disk: Arc<dyn Disk>,
     to_core: InputSender,
     syncs: Arc<DiskSyncActivity>,
@@ -134,7 +134,7 @@ fn wait_for_removed_directory(to_core: &InputSender) {
     bound::let_this_thread_wait(move |why| to_core.put(Input::RaftLooked { result: Err(why) }));
 }
 
-pub enum RaftWork {
+pub(crate) enum RaftWork {
     /// Append a record with this number.
     Append(u64, RaftRecord),
     /// Check that the log's files still exist under their names.
@@ -144,7 +144,7 @@ pub enum RaftWork {
 /// Appends records to the log durably. After a failure the log refuses further records.
 ///
 /// While the node is displaced, records wait, since the next process would not find them. So the node casts no vote.
-pub fn start_raft_log(
+pub(crate) fn start_raft_log(
     mut log: Box<dyn RaftStore>,
     to_core: InputSender,
 ) -> io::Result<Worker<RaftWork>> {
@@ -179,7 +179,7 @@ pub fn start_raft_log(
 
 /// Saves the tables of block checksums: regularly those with enough changes, and all on request. A table that cannot
 /// be saved affects only a later start that looks for damaged blocks.
-pub fn start_checksum_saver(disk: Arc<CheckedDisk>, log: Logger) -> io::Result<Worker<()>> {
+pub(crate) fn start_checksum_saver(disk: Arc<CheckedDisk>, log: Logger) -> io::Result<Worker<()>> {
     let work = move |wanted: Receiver<()>| {
         let mut has_succeeded = true;
         loop {
@@ -198,7 +198,7 @@ pub fn start_checksum_saver(disk: Arc<CheckedDisk>, log: Logger) -> io::Result<W
     Worker::start("tables", work)
 }
 
-pub struct JobThreads {
+pub(crate) struct JobThreads {
     disk: Arc<dyn Disk>,
     to_core: InputSender,
     rate_limits: Arc<RwLock<JobRateLimits>>,
@@ -250,12 +250,12 @@ impl JobThreads {
         Ok(())
     }
 
-    pub fn set_rates(&self, rates: JobRateLimits) {
+    pub(crate) fn set_rates(&self, rates: JobRateLimits) {
         *self.rate_limits.write().expect("nobody panics while it holds this") = rates;
     }
 
     /// These jobs run at normal priority from their next step on, and all others at a low one.
-    pub fn set_urgent(&mut self, jobs: Vec<u64>) {
+    pub(crate) fn set_urgent(&mut self, jobs: Vec<u64>) {
         if jobs != self.urgent_jobs {
             for (number, (orders, _)) in &self.running_jobs {
                 orders.is_urgent.store(jobs.contains(number), Ordering::Relaxed);
@@ -272,7 +272,7 @@ impl JobThreads {
     }
 
     /// Cancels all jobs without waiting for them. They leave the same partial files as a crash would.
-    pub fn cancel_all(&self) {
+    pub(crate) fn cancel_all(&self) {
         for (orders, _) in self.running_jobs.values() {
             orders.is_cancelled.store(true, Ordering::Relaxed);
         }

@@ -109,7 +109,7 @@ impl Loss {
         Some(Loss { object_count, may_be_more: least.is_some() })
     }
 
-    pub fn is_within(self, accepted: Loss) -> bool {
+    pub(crate) fn is_within(self, accepted: Loss) -> bool {
         self.object_count <= accepted.object_count && self.may_be_more <= accepted.may_be_more
     }
 }

@@ -91,7 +91,7 @@ impl DamagedFileReader {
     }
 
     /// Whether the file is missing, or too short to contain any object.
-    pub fn is_missing_or_empty(disk: &dyn Disk, name: &str) -> Result<bool, DiskError> {
+    pub(crate) fn is_missing_or_empty(disk: &dyn Disk, name: &str) -> Result<bool, DiskError> {
         Ok(!disk.exists(name)? || disk.open(name)?.len()? <= EMPTY_FILE_BYTES)
     }
 

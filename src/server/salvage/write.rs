@@ -28,7 +28,7 @@ impl SalvagedFileContent {
         self.write_to(disk.create(name)?, generation).inspect_err(|_| _ = disk.remove(name))
     }
 
-    pub fn greatest_oid(&self) -> Option<Oid> {
+    pub(crate) fn greatest_oid(&self) -> Option<Oid> {
         self.kept_record_offsets.last().max(self.emptied_object_classes.keys().next_back().copied())
     }
 

@@ -108,7 +108,7 @@ impl Authority {
     }
 
     /// Like `certify`, with host names or addresses, which browsers and Python compare with the one they connected to.
-    pub fn certify_at(
+    pub(crate) fn certify_at(
         &self,
         role: Role,
         name: &str,

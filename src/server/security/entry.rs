@@ -10,16 +10,16 @@ use rustls::{
     ClientConfig, DigitallySignedStruct, Error, RootCertStore, ServerConfig, SignatureScheme,
 };
 
-pub use super::guard::placeholder_server_name;
+pub(crate) use super::guard::placeholder_server_name;
 use super::verify::{self, ClusterNodeVerifier, TrustStore, crypto_provider, wrong_name};
 use super::{Identity, LoadedTlsCredentials};
 
 type ClientResult = Result<Arc<ClientConfig>, Error>;
 
 /// The ALPN protocol name with which a caller on the peer port chooses the enrolment endpoint.
-pub const PROTOCOL: &[u8] = b"packmaster-entry/1";
+pub(crate) const PROTOCOL: &[u8] = b"packmaster-entry/1";
 
-pub fn sha256(bytes: &[u8]) -> Vec<u8> {
+pub(crate) fn sha256(bytes: &[u8]) -> Vec<u8> {
     digest(&SHA256, bytes).as_ref().to_vec()
 }
 
@@ -38,7 +38,7 @@ pub(super) fn enrolment_server_config(
 }
 
 /// The client configuration for a caller with a certificate.
-pub fn certified_client_config(keys: &LoadedTlsCredentials) -> Arc<ClientConfig> {
+pub(crate) fn certified_client_config(keys: &LoadedTlsCredentials) -> Arc<ClientConfig> {
     let mut config = ClientConfig::clone(&keys.client);
     config.alpn_protocols = vec![PROTOCOL.to_vec()];
     Arc::new(config)
@@ -57,7 +57,7 @@ pub(crate) fn clock_ignoring_client_config(keys: &LoadedTlsCredentials) -> Clien
 }
 
 /// The client configuration for an invited caller. Accepts only `node`, certified by the CA with this fingerprint.
-pub fn invited_client_config(authority: &[u8], cluster: &str, node: &str) -> ClientResult {
+pub(crate) fn invited_client_config(authority: &[u8], cluster: &str, node: &str) -> ClientResult {
     let pinned = PinnedVerifier {
         ca_fingerprint: authority.to_vec(),
         cluster: cluster.to_owned(),

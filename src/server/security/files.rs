@@ -78,7 +78,7 @@ impl PemFilePaths {
 
     /// Like `load`, while `in_use` is loaded. If that certificate has expired or was revoked and has no replacement
     /// yet, the files are loaded nevertheless, since they determine whom to trust.
-    pub fn load_after(
+    pub(crate) fn load_after(
         &self,
         in_use: Option<&LoadedTlsCredentials>,
     ) -> Result<LoadedTlsCredentials> {
@@ -170,7 +170,7 @@ impl LoadedTlsCredentials {
 
     /// A warning that says when the certificate expires and what to do; None unless it expires soon or has expired. The
     /// caller puts the name of the certificate before the text.
-    pub fn expiry_warning(&self) -> Option<String> {
+    pub(crate) fn expiry_warning(&self) -> Option<String> {
         let when = expiry_text(self.days_left(), self.limited_by.as_deref());
         let remedy = match (&self.limited_by, self.is_auto_renewed()) {
             (None, true) => "It is renewed as soon as a member with the CA key answers".to_owned(),

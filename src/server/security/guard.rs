@@ -21,7 +21,7 @@ const TLS_FIRST_BYTE: u8 = 0x16;
 const NO_TLS_REPLY: [u8; 8] = [0; 8];
 
 #[derive(Clone, Default)]
-pub enum TransportSecurity {
+pub(crate) enum TransportSecurity {
     /// Without TLS.
     #[default]
     Plain,
@@ -35,7 +35,7 @@ pub enum TransportSecurity {
 
 /// Why a connection has no TLS that both sides accept.
 #[derive(Debug, thiserror::Error)]
-pub enum HandshakeError {
+pub(crate) enum HandshakeError {
     #[error("it uses TLS, but this node has no [tls] in its configuration")]
     Unexpected,
     #[error("it does not use TLS, which this side requires")]
@@ -65,7 +65,7 @@ impl HandshakeError {
 
 impl TransportSecurity {
     /// Whether connections without TLS are refused.
-    pub fn is_strict(&self) -> bool {
+    pub(crate) fn is_strict(&self) -> bool {
         matches!(self, TransportSecurity::Tls { also_plain: false, .. })
     }
 
@@ -75,7 +75,7 @@ impl TransportSecurity {
         Self::Tls { keys: keys.clone(), also_plain: true }
     }
 
-    pub fn uses_tls(&self) -> bool {
+    pub(crate) fn uses_tls(&self) -> bool {
         matches!(self, TransportSecurity::Tls { .. })
     }
 
@@ -131,7 +131,7 @@ impl TransportSecurity {
     }
 
     /// Returns the reason when an open connection must end because of the certificate of the other side (see `in_use`).
-    pub async fn until_refused(&self, peer: &PeerCertificate, is_member: bool) -> String {
+    pub(crate) async fn until_refused(&self, peer: &PeerCertificate, is_member: bool) -> String {
         match self {
             TransportSecurity::Tls { keys, .. } if !peer.0.is_empty() => {
                 keys.until_refused(&peer.0, is_member).await
@@ -142,7 +142,7 @@ impl TransportSecurity {
 }
 
 /// The certificate of the other side, followed by intermediate ones; empty without TLS.
-pub struct PeerCertificate(pub(super) Vec<CertificateDer<'static>>);
+pub(crate) struct PeerCertificate(pub(super) Vec<CertificateDer<'static>>);
 
 impl PeerCertificate {
     pub(crate) fn leaf_certificate(&self) -> Option<&CertificateDer<'static>> {
@@ -151,11 +151,11 @@ impl PeerCertificate {
 }
 
 /// A placeholder server name: rustls requires one, but `verify` does not use it.
-pub fn placeholder_server_name() -> ServerName<'static> {
+pub(crate) fn placeholder_server_name() -> ServerName<'static> {
     ServerName::try_from("node").expect("it is a valid name")
 }
 
-pub enum MaybeTlsStream {
+pub(crate) enum MaybeTlsStream {
     Plain(TcpStream),
     Tls(Box<TlsStream<TcpStream>>),
 }
@@ -168,7 +168,7 @@ impl MaybeTlsStream {
         }
     }
 
-    pub fn peer_certificate(&self) -> PeerCertificate {
+    pub(crate) fn peer_certificate(&self) -> PeerCertificate {
         let MaybeTlsStream::Tls(stream) = self else { return PeerCertificate(Vec::new()) };
         let (_, connection) = stream.get_ref();
         PeerCertificate(connection.peer_certificates().unwrap_or_default().to_vec())
@@ -188,7 +188,7 @@ impl MaybeTlsStream {
     }
 
     /// Splits into the TCP stream and TLS state for reading. Data that is already decrypted is appended to `begun`.
-    pub fn into_reader(
+    pub(crate) fn into_reader(
         self,
         begun: &mut BytesMut,
     ) -> io::Result<(TcpStream, Option<TlsRecordCodec>)> {
@@ -198,7 +198,7 @@ impl MaybeTlsStream {
     }
 
     /// Splits into the TCP stream and TLS state, for a side that only writes from now on.
-    pub fn into_writer(self) -> (TcpStream, Option<TlsRecordCodec>) {
+    pub(crate) fn into_writer(self) -> (TcpStream, Option<TlsRecordCodec>) {
         match self {
             MaybeTlsStream::Plain(stream) => (stream, None),
             MaybeTlsStream::Tls(stream) => match *stream {

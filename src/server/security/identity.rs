@@ -74,7 +74,7 @@ impl fmt::Display for Identity {
 }
 
 impl Identity {
-    pub fn uri(&self) -> String {
+    pub(crate) fn uri(&self) -> String {
         format!("{SPIFFE_SCHEME}{}/{}/{}", self.cluster, self.role.name(), self.name)
     }
 

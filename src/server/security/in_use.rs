@@ -25,7 +25,7 @@ pub(super) const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The current keys for a node's handshakes. A reload never changes whose certificate it is.
 #[derive(Debug)]
-pub struct ReloadableTlsCredentials {
+pub(crate) struct ReloadableTlsCredentials {
     files: PemFilePaths,
     credentials: RwLock<Arc<LoadedTlsCredentials>>,
     /// Whether the node accepts enrolment connections. They arrive on the peer port like all others, and the caller
@@ -35,7 +35,7 @@ pub struct ReloadableTlsCredentials {
 
 /// The file system metadata of a certificate's files. It differs after each change.
 #[derive(Clone, Debug, PartialEq)]
-pub struct CertFilesStamp(Vec<Option<(u64, u64, i64, i64)>>);
+pub(crate) struct CertFilesStamp(Vec<Option<(u64, u64, i64, i64)>>);
 
 impl CertFilesStamp {
     pub fn of(files: &PemFilePaths) -> CertFilesStamp {
@@ -72,7 +72,7 @@ impl ReloadableTlsCredentials {
     }
 
     /// Reads the files again. After an error the present keys stay in use.
-    pub fn reload(&self) -> Result<Arc<LoadedTlsCredentials>> {
+    pub(crate) fn reload(&self) -> Result<Arc<LoadedTlsCredentials>> {
         let present = self.get();
         let new = Arc::new(self.files.load_after(Some(&present))?);
         if new.identity != present.identity {
@@ -89,7 +89,11 @@ impl ReloadableTlsCredentials {
 
     /// Returns the reason when an open connection must end. `chain` is the certificate of the other side, followed by
     /// intermediate ones.
-    pub async fn until_refused(&self, chain: &[CertificateDer<'_>], is_member: bool) -> String {
+    pub(crate) async fn until_refused(
+        &self,
+        chain: &[CertificateDer<'_>],
+        is_member: bool,
+    ) -> String {
         let mut checked_by = None;
         loop {
             sleep(RECHECK_INTERVAL).await;

@@ -62,7 +62,7 @@ fn required_role(verb: &Verb) -> (Role, &'static str) {
 }
 
 /// Who an administrator is, and how that was established.
-pub enum Principal {
+pub(crate) enum Principal {
     Certificate(Identity, IpAddr),
     /// A user of this host with this uid, as reported by the kernel.
     User(Identity, u32),
@@ -84,13 +84,8 @@ impl Principal {
     }
 
     /// Why this administrator may not send this request; None if it is allowed.
-    pub fn why_forbidden(&self, request: &AdminRequest) -> Option<String> {
-        self.refuse_in(request, false)
-    }
-
-    /// Like `why_forbidden`. `invites` says whether the cluster issues certificates by invitation, which changes the
-    /// advice.
-    pub(crate) fn refuse_in(&self, request: &AdminRequest, invites: bool) -> Option<String> {
+    /// `invites` says whether the cluster issues certificates by invitation, which changes the advice.
+    pub(crate) fn why_forbidden(&self, request: &AdminRequest, invites: bool) -> Option<String> {
         let (role, what) = required_role(request.verb.as_ref()?);
         let (Principal::Certificate(identity, _) | Principal::User(identity, _)) = self else {
             return None;
@@ -137,7 +132,10 @@ mod tests {
             let ann = Identity { cluster: "shop".into(), role, name: "ann".into() };
             let ann = Principal::Certificate(ann, [10, 0, 0, 7].into());
             let refused = verbs.clone().map(|verb| {
-                ann.why_forbidden(&AdminRequest { verb: Some(verb), ..AdminRequest::default() })
+                ann.why_forbidden(
+                    &AdminRequest { verb: Some(verb), ..AdminRequest::default() },
+                    false,
+                )
             });
             assert_eq!(refused.iter().filter(|it| it.is_none()).count(), allowed, "{refused:?}");
         }

@@ -20,7 +20,7 @@ fn is_private_to_user(place: &Path) -> bool {
 }
 
 /// The directory with the certificate for the node at this address, if a playground with TLS runs there.
-pub fn playground_cert_directory(address: &str) -> Option<PathBuf> {
+pub(crate) fn playground_cert_directory(address: &str) -> Option<PathBuf> {
     let place = links_directory();
     let link = place.join(address);
     // An address with a slash would leave the directory.

@@ -41,7 +41,7 @@ pub struct PortFiles {
 
 /// Whose certificates a port with CAs accepts.
 #[derive(Clone, Copy, Debug)]
-pub enum AcceptedCallerKind {
+pub(crate) enum AcceptedCallerKind {
     /// Certificates of Durus clients. Every caller must show one.
     Clients,
     /// Certificates of administrators. Callers without a certificate are accepted as well.
@@ -49,7 +49,7 @@ pub enum AcceptedCallerKind {
 }
 
 /// The TLS settings of a Durus listener or the HTTP port, whose files can be reloaded.
-pub struct PortTls {
+pub(crate) struct PortTls {
     files: PortFiles,
     accepted_callers: AcceptedCallerKind,
     cluster: String,
@@ -68,7 +68,7 @@ struct LoadedConfig {
 }
 
 impl PortFiles {
-    pub fn stamp(&self) -> CertFilesStamp {
+    pub(crate) fn stamp(&self) -> CertFilesStamp {
         let lists = self.ca.as_ref().map(|ca| ca.with_file_name(CRL_FILE_NAME));
         CertFilesStamp::of_paths([&self.cert, &self.key].into_iter().chain(&self.ca).chain(&lists))
     }
@@ -107,12 +107,12 @@ impl PortTls {
     }
 
     /// The file system metadata that the files had when they were last loaded.
-    pub fn stamp(&self) -> CertFilesStamp {
+    pub(crate) fn stamp(&self) -> CertFilesStamp {
         self.current_config().files_stamp.clone()
     }
 
     /// A sentence for each revocation list that has no effect.
-    pub fn unused_lists(&self) -> Vec<String> {
+    pub(crate) fn unused_lists(&self) -> Vec<String> {
         self.current_config().unused_crl_warnings.clone()
     }
 
@@ -122,7 +122,7 @@ impl PortTls {
     }
 
     /// Reads the files again. After an error the present ones stay in use.
-    pub fn reload(&self) -> Result<()> {
+    pub(crate) fn reload(&self) -> Result<()> {
         let new = self.files.load(self.accepted_callers)?;
         *self.current_config.write().expect("a thread panicked while it replaced the keys") = new;
         Ok(())
@@ -156,7 +156,7 @@ impl PortTls {
     }
 
     /// Returns the reason when the certificate of an open connection would no longer be accepted.
-    pub async fn until_refused(&self, peer: PeerCertificate) -> String {
+    pub(crate) async fn until_refused(&self, peer: PeerCertificate) -> String {
         let Some(ends) = earliest_expiry_s(&peer.0) else { return std::future::pending().await };
         let mut checked_by = None;
         loop {

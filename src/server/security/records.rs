@@ -10,7 +10,7 @@ use bytes::{BufMut, BytesMut};
 use rustls::Connection;
 
 /// Encrypts and decrypts the data of one connection.
-pub struct TlsRecordCodec(Connection);
+pub(crate) struct TlsRecordCodec(Connection);
 
 impl TlsRecordCodec {
     pub fn new(connection: impl Into<Connection>) -> TlsRecordCodec {

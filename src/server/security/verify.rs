@@ -96,7 +96,7 @@ impl TrustStore {
     }
 
     /// Checks this side's own certificate in the same way as its peers will.
-    pub fn check_own_chain(
+    pub(crate) fn check_own_chain(
         &self,
         chain: &[CertificateDer<'_>],
         is_node: bool,

@@ -29,12 +29,12 @@ const FORBIDDEN_MESSAGE: &str = "This page is for administrators. Add your addre
 
 /// What the connection establishes about an HTTP client. No header of a request changes it.
 #[derive(Clone, Copy)]
-pub struct HttpClientPrivilege {
+pub(crate) struct HttpClientPrivilege {
     pub is_administrator: bool,
 }
 
 /// Adds the access check and the headers to `pages`. `open` are the paths that everybody may read.
-pub fn with_access_check(pages: Router, open: &[String]) -> Router {
+pub(crate) fn with_access_check(pages: Router, open: &[String]) -> Router {
     pages.layer(from_fn_with_state(Arc::<[String]>::from(open), check_access_and_respond))
 }
 

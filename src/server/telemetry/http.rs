@@ -51,7 +51,7 @@ impl<A: Fn(AdminRequest) -> F, F: Future<Output = AdminReply>> RequestFn for A {
 /// The pages. `send` hands a request to this node's core.
 ///
 /// The caller limits how long a slow reader can delay a shutdown.
-pub fn router<A, F>(send: A, monitor: Arc<NodeTelemetryState>) -> Router
+pub(crate) fn router<A, F>(send: A, monitor: Arc<NodeTelemetryState>) -> Router
 where
     A: Fn(AdminRequest) -> F + Clone + Send + Sync + 'static,
     F: Future<Output = AdminReply> + Send + 'static,

@@ -23,7 +23,7 @@ use packmaster_core::admin::{data_reply, done_reply, refusal};
 use packmaster_proto::admin::{AdminReply, ReadLog, SetLogLevel};
 use rate::LogRateLimiter;
 use rooms::{Levels, level_name, parse_component, parse_level};
-pub use seldom::LogThrottle;
+pub(crate) use seldom::LogThrottle;
 use slog::{Drain, Level, Logger, Never, OwnedKVList, Record};
 pub use tail::Excerpt;
 use tail::Tail;
@@ -102,7 +102,7 @@ pub struct LogReopenTrigger(Arc<AtomicBool>);
 
 impl LogReopenTrigger {
     /// The next record goes to the new file.
-    pub fn request_reopen(&self) {
+    pub(crate) fn request_reopen(&self) {
         self.0.store(true, Ordering::Relaxed);
     }
 }

@@ -10,7 +10,7 @@ pub(super) mod status;
 use std::borrow::Cow;
 use std::fmt;
 
-pub use measures::EventMetrics;
+pub(crate) use measures::EventMetrics;
 pub(super) use measures::{BUCKET_BOUNDS_S, election_reason_name, install_fsync_observer};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet, prometheus_text};

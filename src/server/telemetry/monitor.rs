@@ -21,7 +21,7 @@ use crate::config::Config;
 type ExtraMetrics = Box<dyn Fn(&mut Exposition) + Send + Sync>;
 
 /// Holds a node's metrics, timeline and log state, for the HTTP pages and `ctl`.
-pub struct NodeTelemetryState {
+pub(crate) struct NodeTelemetryState {
     pub(super) event_metrics: Arc<EventMetrics>,
     pub(super) status_samples: Mutex<Timeline>,
     log_state: Arc<SharedLogState>,

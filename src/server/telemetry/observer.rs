@@ -16,7 +16,7 @@ use packmaster_core::milestones;
 use packmaster_core::milestones::{DurusCommandKind, Milestone};
 use packmaster_core::types::Now;
 use prometheus_client::metrics::histogram::Histogram;
-pub use proxied::UnreportedProxyMetrics;
+pub(crate) use proxied::UnreportedProxyMetrics;
 use slog::{Level, Logger};
 
 use super::log::SharedLogState;
@@ -24,7 +24,7 @@ use super::metrics::EventMetrics;
 use super::otlp::Exporter;
 
 /// Turns the core's steps and milestones into metrics, log lines and spans.
-pub struct Observer {
+pub(crate) struct Observer {
     sinks: TelemetrySinks,
     /// The histogram for each kind of input, cached so that a step need not look it up in the shared family.
     steps: Vec<(&'static str, Histogram)>,
@@ -64,12 +64,12 @@ impl Observer {
         }
     }
 
-    pub fn of_proxy(unreported: UnreportedProxyMetrics) -> Observer {
+    pub(crate) fn of_proxy(unreported: UnreportedProxyMetrics) -> Observer {
         Observer { unreported_proxy_metrics: Some(unreported), ..Observer::default() }
     }
 
     /// Records a step in which the core has handled an input of this kind, and the milestones of that step.
-    pub fn on_step(&mut self, input: &'static str, began: Now, ended: Now) {
+    pub(crate) fn on_step(&mut self, input: &'static str, began: Now, ended: Now) {
         let at = self.steps.iter().position(|(kind, _)| *kind == input).unwrap_or_else(|| {
             self.steps.push((input, self.sinks.metrics.step(input)));
             self.steps.len() - 1

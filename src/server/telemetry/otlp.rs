@@ -41,7 +41,7 @@ pub(super) struct Span {
 }
 
 /// Chooses the commits to trace, and queues spans for export.
-pub struct Exporter {
+pub(crate) struct Exporter {
     queue: mpsc::Sender<Span>,
     commits_one_in: u64,
     dropped_spans: Counter,

@@ -15,7 +15,7 @@ use super::log::SharedLogState;
 use super::metrics::{Exposition, process};
 use super::monitor::NodeTelemetryState;
 
-pub fn answer(request: &AdminRequest, view: &ClusterView) -> AdminReply {
+pub(crate) fn answer(request: &AdminRequest, view: &ClusterView) -> AdminReply {
     match request.verb {
         Some(Verb::History(_)) => history_reply(request.id, "", &view.state, 0),
         Some(Verb::ConfigShow(_)) => data_reply(request.id, &config::show("", &view.state, 1)),
@@ -23,7 +23,7 @@ pub fn answer(request: &AdminRequest, view: &ClusterView) -> AdminReply {
     }
 }
 
-pub fn monitor() -> Arc<NodeTelemetryState> {
+pub(crate) fn monitor() -> Arc<NodeTelemetryState> {
     let more = |out: &mut Exposition| {
         process::add_limit_metrics(&[("clients_max", 4096.0, 3)], out);
         process::add_denied_connections(&[("peer", 0)], out);
@@ -37,10 +37,10 @@ pub fn monitor() -> Arc<NodeTelemetryState> {
 
 /// The lines written so far.
 #[derive(Clone, Default)]
-pub struct Lines(Arc<Mutex<Vec<u8>>>);
+pub(crate) struct Lines(Arc<Mutex<Vec<u8>>>);
 
 impl Lines {
-    pub fn logger(&self) -> Logger {
+    pub(crate) fn logger(&self) -> Logger {
         let decorator = slog_term::PlainSyncDecorator::new(self.clone());
         let format = slog_term::FullFormat::new(decorator).use_original_order().build();
         Logger::root(format.fuse(), slog::o!())

@@ -426,7 +426,7 @@ mod tests {
     fn wait_warns_of_a_node_that_has_built_a_wrong_file() {
         let mut opened = with_decision(view(2, 8, 13), "opened", 12_000);
         opened
-            .state
+            .sketch()
             .odd_builds
             .push(packmaster_proto::control::OddBuild { node: 1, ..Default::default() });
         let answer = wait(vec![view(1, 7, 10), packing(11), opened]).unwrap();
@@ -456,7 +456,11 @@ mod tests {
             let (master, _) = cluster(vec![at_master]);
             let mut at_slave = ClusterView { own: NodeId(2), ..empty() };
             at_slave.sketch().members[0].peer = master.address.clone();
-            at_slave.sketch().members.push(Member { id: 2, name: "n2".into(), ..Default::default() });
+            at_slave.sketch().members.push(Member {
+                id: 2,
+                name: "n2".into(),
+                ..Default::default()
+            });
             let (_slave, client) = cluster(vec![at_slave]);
             let answer = run(&client, &Args { wait: false, cancel: false }).unwrap();
             assert!(answer.text.contains(expected), "{}", answer.text);

@@ -55,7 +55,7 @@ pub struct ClusterSource {
 /// Why no node has offered its files.
 #[derive(Debug, Default, thiserror::Error)]
 #[error("{}", .failure_messages.join("; "))]
-pub struct NoSourceNodeError {
+pub(crate) struct NoSourceNodeError {
     /// For each node, its address and the cause.
     failure_messages: Vec<String>,
     /// A node has accepted the connection, and has not refused the user's role.

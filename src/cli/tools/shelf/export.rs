@@ -86,7 +86,7 @@ pub(super) fn build_and_rename(
 }
 
 /// Writes a base, with a progress bar.
-pub fn run_build_job(build: BuildBaseJob, disk: &dyn Disk) -> Result<FinishedBase> {
+pub(crate) fn run_build_job(build: BuildBaseJob, disk: &dyn Disk) -> Result<FinishedBase> {
     let bar =
         ProgressBar::new(1000).with_style(bar_style("{bar:40} {percent}% {elapsed}, {eta} left"));
     let mut job = Job::Build(build);

@@ -30,7 +30,7 @@ pub struct PointInTime {
 
 impl PointInTime {
     #[cfg(test)]
-    pub fn at_seq(seq: u64) -> PointInTime {
+    pub(crate) fn at_seq(seq: u64) -> PointInTime {
         PointInTime { at_seq: Some(seq), at_time: None }
     }
 

@@ -272,7 +272,7 @@ fn config_arguments(process: &Process) -> String {
 }
 
 /// The command that creates a new cluster from a stopped node's present file, and keeps the node's old directory.
-pub fn recreate_cluster_command(process: &Process) -> String {
+pub(crate) fn recreate_cluster_command(process: &Process) -> String {
     let old = format!("{}.old", process.data_dir);
     let data = quoted(&process.data_dir);
     let move_away = format!("mv {data} {}", quoted(&old));

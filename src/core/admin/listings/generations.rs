@@ -98,7 +98,7 @@ pub struct RetainedFiles {
 }
 
 /// For `ctl generations`. Nodes that do not answer are shown as they last reported.
-pub fn generation_listing(view: &ClusterView) -> GenerationListing {
+pub(crate) fn generation_listing(view: &ClusterView) -> GenerationListing {
     let node = |member: &Member| {
         let beat = view.beat(member.id);
         let released_files = beat.into_iter().flat_map(|beat| &beat.report().released_files);
@@ -136,7 +136,7 @@ fn released_generation_row(file: &ReleasedFile) -> ReleasedGeneration {
 }
 
 /// The generations that are kept only because a member is behind; `None` if there are none.
-pub fn files_kept_for_lagging_members(view: &ClusterView) -> Option<RetainedFiles> {
+pub(crate) fn files_kept_for_lagging_members(view: &ClusterView) -> Option<RetainedFiles> {
     let needed = |member: &Member| {
         let beat = view.fresh_beat(member.id)?;
         let free = keep_reasons(view, beat, &[]);

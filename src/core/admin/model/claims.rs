@@ -90,7 +90,7 @@ pub enum DataSafety {
 
 impl DataSafety {
     /// The value of `commits_are_safe`.
-    pub fn certainty(self) -> Certainty {
+    pub(crate) fn certainty(self) -> Certainty {
         use DataSafety::*;
         match self {
             OnMajority | OnRunningVoters | OneCopy => Certainty::Proved,

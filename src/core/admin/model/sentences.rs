@@ -27,7 +27,7 @@ pub(in crate::admin) fn parse_leaving_member_name(why: &str) -> &str {
 
 impl Status {
     /// The summary without the sentences of the problems, for a place that lists those.
-    pub fn summary_without_problems(&self) -> &str {
+    pub(crate) fn summary_without_problems(&self) -> &str {
         self.problems.iter().rev().fold(&self.summary, |summary, problem| {
             summary.strip_suffix(&problem.text).map_or(summary, str::trim_end)
         })

@@ -23,7 +23,7 @@ pub fn paragraph(text: &str, width: usize) -> String {
 }
 
 /// Labels and wraps a step. What follows the label can still be pasted into a shell.
-pub fn wrap_step(step: &NextStep, width: usize) -> String {
+pub(crate) fn wrap_step(step: &NextStep, width: usize) -> String {
     let [command, why] =
         [format!("next    {}", step.command), step.comment()].map(|text| printable(&text));
     let line = if why.is_empty() { command.clone() } else { format!("{command}  # {why}") };

@@ -73,7 +73,7 @@ pub(in crate::admin) fn certificate(view: &ClusterView, id: NodeId) -> Option<Ce
 
 impl CertificateStatus {
     /// Whether fewer than [`EXPIRES_SOON_DAYS`] days are left.
-    pub fn expires_soon(&self) -> bool {
+    pub(crate) fn expires_soon(&self) -> bool {
         self.days_left < EXPIRES_SOON_DAYS
     }
 

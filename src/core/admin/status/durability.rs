@@ -83,7 +83,7 @@ fn loss_status(view: &ClusterView, lost: &crate::control::LostTail) -> LossStatu
 
 impl DurabilityStatus {
     /// The names of the voters that commits wait for, as in "n2 and n3"; empty if commits do not wait.
-    pub fn awaited(&self) -> String {
+    pub(crate) fn awaited(&self) -> String {
         self.waits_for.join(" and ")
     }
 

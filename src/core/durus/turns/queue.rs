@@ -195,7 +195,7 @@ impl<A> TurnQueue<A> {
     }
 
     #[cfg(test)]
-    pub fn is_free(&self, now: Now) -> bool {
+    pub(crate) fn is_free(&self, now: Now) -> bool {
         self.running_turns(now).next().is_none()
     }
 

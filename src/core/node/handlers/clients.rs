@@ -140,7 +140,7 @@ impl DurusClientHandler {
 
     /// Serves clients without waiting for a master.
     #[cfg(test)]
-    pub fn force_serving_for_test(&mut self) {
+    pub(crate) fn force_serving_for_test(&mut self) {
         self.is_serving = true;
     }
 }

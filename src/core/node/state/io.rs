@@ -21,9 +21,9 @@ use crate::storage::task::{DiskTask, DiskTaskResult};
 use crate::types::{ConnId, LinkId, NodeId};
 
 /// A node answers no further load while this many bytes of records are in flight.
-pub const LOADED_WINDOW_BYTES: u64 = 8 << 20;
+pub(crate) const LOADED_WINDOW_BYTES: u64 = 8 << 20;
 /// Greatest number of unanswered loads at a node.
-pub const LOADS_MAX: usize = 256;
+pub(crate) const LOADS_MAX: usize = 256;
 
 /// Something that has happened outside the core.
 #[derive(Serialize, Deserialize)]

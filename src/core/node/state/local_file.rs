@@ -321,15 +321,15 @@ pub fn has_elected_file(cx: &Context) -> bool {
 
 #[cfg(test)]
 impl LocalFile {
-    pub fn set_committed(&mut self, seq: Seq) {
+    pub(crate) fn set_committed(&mut self, seq: Seq) {
         self.committed = seq;
     }
 
-    pub fn set_durable(&mut self, tip: Tip) {
+    pub(crate) fn set_durable(&mut self, tip: Tip) {
         self.durable = tip;
     }
 
-    pub fn begin_cut(&mut self) {
+    pub(crate) fn begin_cut(&mut self) {
         self.is_cutting = true;
     }
 }

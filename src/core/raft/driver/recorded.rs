@@ -49,7 +49,7 @@ struct RecordedFollowerProgress {
 
 impl Driver {
     /// Whether nothing waits for the disk or for `poll`. Only then the driver can be serialized.
-    pub fn is_at_rest(&self) -> bool {
+    pub(crate) fn is_at_rest(&self) -> bool {
         let is_written = self.batch_being_written.is_none()
             && self.next_batch.is_empty()
             && self.next_batch.last_ready_number == 0;

@@ -20,7 +20,7 @@ const CANDIDATE_STARTS_MAX: u32 = 64;
 const LENGTH_FIELD_BYTES: u64 = 8;
 
 /// The end of the last transaction of `file`, if it ends where the file ends and its chain is correct.
-pub fn end_tip(file: &dyn DiskFile) -> Result<Option<Tip>, ShelfError> {
+pub(crate) fn end_tip(file: &dyn DiskFile) -> Result<Option<Tip>, ShelfError> {
     let end = file.len()?;
     let record = CHAIN_RECORD_LEN as u64;
     let Some(record_at) = end.checked_sub(record) else { return Ok(None) };

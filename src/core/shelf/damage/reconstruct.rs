@@ -19,10 +19,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-pub use compare::{COMPARED_BYTES_MAX, Differences};
-pub use merge::DamagedFileMerge;
+pub(crate) use compare::{COMPARED_BYTES_MAX, Differences};
+pub(crate) use merge::DamagedFileMerge;
 pub(crate) use mixtures::find_single_bit_repair;
-pub use saved::{FilePatches, RESTORED};
+pub(crate) use saved::{FilePatches, RESTORED};
 use serde::{Deserialize, Serialize};
 
 use crate::shelf::ShelfError;
@@ -31,10 +31,10 @@ use crate::storage::{Disk, DiskFile};
 use crate::types::{Generation, Tip};
 
 /// At most this many differing bytes of each copy are held in memory.
-pub const DIFFERING_BYTES_MAX: usize = 64 << 20;
+pub(crate) const DIFFERING_BYTES_MAX: usize = 64 << 20;
 
 /// Bytes that replace those of a file, by offset. No entry reaches into the next block of 4 KiB.
-pub type Patches = BTreeMap<u64, Bytes>;
+pub(crate) type Patches = BTreeMap<u64, Bytes>;
 
 /// The file to reconstruct.
 #[derive(Clone, Serialize, Deserialize)]

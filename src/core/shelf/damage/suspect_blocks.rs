@@ -45,7 +45,7 @@ impl SuspectBlocks {
 }
 
 /// What an error says about damage of the file.
-pub trait DamageReportingError {
+pub(crate) trait DamageReportingError {
     /// Offsets of the blocks that returned wrong bytes or none; empty for other errors.
     fn blocks(&self) -> Vec<u64>;
     /// The name of the damaged file; None for other errors.
@@ -124,7 +124,7 @@ pub struct TransactionSpan {
 
 impl Shelf {
     /// Whether `take_doubts` would return any suspect blocks.
-    pub fn has_doubts(&self) -> bool {
+    pub(crate) fn has_doubts(&self) -> bool {
         !self.suspect_block_set().lock().is_empty()
     }
 
@@ -139,7 +139,7 @@ impl Shelf {
     }
 
     /// Where the seal begins. Its chain covers everything before this offset.
-    pub fn seal_begin(&self) -> u64 {
+    pub(crate) fn seal_begin(&self) -> u64 {
         self.base_end() - 8 - SEAL_RECORD_LEN as u64
     }
 
@@ -175,7 +175,7 @@ impl Shelf {
     }
 
     /// The newest transaction that ends at `offset` or before and whose chain can be read.
-    pub fn sound_before(&self, offset: u64, bad: &BTreeSet<u64>) -> Option<Tip> {
+    pub(crate) fn sound_before(&self, offset: u64, bad: &BTreeSet<u64>) -> Option<Tip> {
         let cut = self.cut();
         let ends = self.transaction_ends();
         let below = record_or_replay(|| ends.partition_point(|end| *end <= offset));

@@ -37,7 +37,7 @@ impl IndexUndoLog {
     }
 
     #[cfg(test)]
-    pub fn unable_to_undo() -> IndexUndoLog {
+    pub(crate) fn unable_to_undo() -> IndexUndoLog {
         IndexUndoLog { oldest_undoable_offset: u64::MAX, ..IndexUndoLog::default() }
     }
 

@@ -101,7 +101,11 @@ impl Scan {
 }
 
 /// Where the zeros at the end of `from..to` begin.
-pub fn trailing_zeros(file: &Arc<dyn DiskFile>, from: u64, to: u64) -> Result<u64, DiskError> {
+pub(crate) fn trailing_zeros(
+    file: &Arc<dyn DiskFile>,
+    from: u64,
+    to: u64,
+) -> Result<u64, DiskError> {
     let mut bytes = Vec::new();
     let mut end = to;
     while end > from {

@@ -25,7 +25,7 @@ impl Shelf {
     }
 
     /// Like `load`, but fails with `DiskError::NotCached` instead of waiting for the disk. See `prefetch`.
-    pub fn load_cached(&self, oid: Oid) -> Result<Option<Bytes>, ShelfError> {
+    pub(crate) fn load_cached(&self, oid: Oid) -> Result<Option<Bytes>, ShelfError> {
         let mut kept = None;
         self.with_kept(oid, &mut |record| kept = Some(Bytes::copy_from_slice(record)));
         if kept.is_some() {
@@ -36,14 +36,14 @@ impl Shelf {
     }
 
     /// Calls `take` with the record if `load_cached` has kept it in memory, which saves a copy.
-    pub fn with_kept(&self, oid: Oid, take: &mut dyn FnMut(&[u8])) {
+    pub(crate) fn with_kept(&self, oid: Oid, take: &mut dyn FnMut(&[u8])) {
         if let Some(record) = replay_log::borrowed(self.record_cache.borrow().get(oid)) {
             take(&record);
         }
     }
 
     /// Empties the record cache of `load_cached`, and limits it to `bytes_max` bytes.
-    pub fn cache_records(&mut self, bytes_max: usize) {
+    pub(crate) fn cache_records(&mut self, bytes_max: usize) {
         self.record_cache = RecordCache::new(bytes_max).into();
     }
 
@@ -57,7 +57,11 @@ impl Shelf {
     }
 
     /// Like `load_cached`, as of transaction `seq`. The outer option is None if that state is no longer known.
-    pub fn load_before(&self, oid: Oid, seq: Seq) -> Result<Option<Option<Bytes>>, ShelfError> {
+    pub(crate) fn load_before(
+        &self,
+        oid: Oid,
+        seq: Seq,
+    ) -> Result<Option<Option<Bytes>>, ShelfError> {
         if seq == self.last_visible_seq {
             return self.load_cached(oid).map(Some);
         }
@@ -71,7 +75,7 @@ impl Shelf {
     }
 
     /// Whether `load_before` knows the state after this transaction.
-    pub fn knows_state(&self, seq: Seq) -> bool {
+    pub(crate) fn knows_state(&self, seq: Seq) -> bool {
         seq == self.last_visible_seq
             || (seq < self.last_visible_seq && self.versions_readable_at(seq).is_some())
     }
@@ -124,7 +128,7 @@ impl Shelf {
 
     /// Prepares a request for the disk reads that loads of these objects would need, as of transaction `seq` if that
     /// state is known. Another thread executes the request.
-    pub fn prefetch(&self, oids: &[Oid], seq: Seq) -> UncachedReadRequest {
+    pub(crate) fn prefetch(&self, oids: &[Oid], seq: Seq) -> UncachedReadRequest {
         let before = self.versions_readable_at(seq);
         let place = |oid| match before.and_then(|before| before.replaced_offset_as_of(oid, seq)) {
             Some(place) => place,
@@ -147,7 +151,7 @@ impl Shelf {
     }
 
     /// Prepares a prefetch by which another thread brings `range` into the page cache, as far as it is in the file.
-    pub fn prefetch_range(&self, range: Range<u64>) -> UncachedReadRequest {
+    pub(crate) fn prefetch_range(&self, range: Range<u64>) -> UncachedReadRequest {
         UncachedReadRequest {
             page_cache_warm_range: range.start..range.end.min(self.written_end_offset()),
             ..self.prefetch(&[], self.last_visible_seq)
@@ -165,7 +169,7 @@ impl Shelf {
 
     /// Provides prefetched data for the loads of this step. Ignored if it belongs to another file, or if this one was
     /// cut back since, because the bytes at the same offsets may be different.
-    pub fn add_prefetched(&self, prefetched: UncachedReadResult) {
+    pub(crate) fn add_prefetched(&self, prefetched: UncachedReadResult) {
         let token = &prefetched.file_version_token;
         if record_or_replay(|| Arc::ptr_eq(token, &self.file_version_token)) {
             self.step_read_cache.add_prefetched(prefetched);
@@ -173,7 +177,7 @@ impl Shelf {
     }
 
     /// `true` begins a step, `false` ends it. In a step, loads may use data that was read earlier in it.
-    pub fn keep_reads(&self, keep: bool) {
+    pub(crate) fn keep_reads(&self, keep: bool) {
         self.step_read_cache.reset_and_set_enabled(keep);
     }
 

@@ -11,18 +11,18 @@ use crate::types::Tip;
 impl Shelf {
     /// Announces that a job will save the index up to `until`. Returns false if the objects stored since `until` are
     /// unknown, so that `rely_on` could not use the result.
-    pub fn expect_index(&mut self, until: &Tip) -> bool {
+    pub(crate) fn expect_index(&mut self, until: &Tip) -> bool {
         record_or_replay(|| self.index.prepare_for_save(until.offset))
     }
 
     /// Cancels `expect_index`: the job has ended without a result.
-    pub fn expect_no_index(&mut self) {
+    pub(crate) fn expect_no_index(&mut self) {
         record_or_replay(|| self.index.cancel_pending_save());
     }
 
     /// Whether `index` may be adopted: no client still reads an older state, whose record offsets `index` does not
     /// have.
-    pub fn may_rely_on(&self, index: &NewlySavedIndex) -> bool {
+    pub(crate) fn may_rely_on(&self, index: &NewlySavedIndex) -> bool {
         let seq = index.saved.tip.seq;
         let is_needed =
             self.earlier_versions.as_ref().is_some_and(|before| before.has_state_before(seq));
@@ -31,7 +31,7 @@ impl Shelf {
 
     /// From now on, looks up the offsets that `index` covers on disk. Returns the in-memory map that this frees.
     /// Nothing changes if the file was cut below the end of the index.
-    pub fn rely_on(&mut self, index: NewlySavedIndex) -> Option<OidMap> {
+    pub(crate) fn rely_on(&mut self, index: NewlySavedIndex) -> Option<OidMap> {
         let mut freed = None;
         let mut is_used = false;
         if self.has_tip(&index.saved.tip).unwrap_or(false) {
@@ -50,7 +50,7 @@ impl Shelf {
     }
 
     /// The end of the saved index in use, if a part of it could not be read. Some loads fail until it is saved again.
-    pub fn lost_index(&self) -> Option<Tip> {
+    pub(crate) fn lost_index(&self) -> Option<Tip> {
         let end = || self.index.saved_record_offsets().map(|saved| saved.covered_tip);
         if self.has_unreadable_index_page.get() { record_or_replay(end) } else { None }
     }

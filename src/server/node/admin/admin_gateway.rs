@@ -28,7 +28,7 @@ const CORE_REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Passes each request of an administrator to the core or to its handler, and returns the reply.
 #[derive(Clone)]
-pub struct AdminGateway(Arc<SharedGatewayState>);
+pub(crate) struct AdminGateway(Arc<SharedGatewayState>);
 
 struct SharedGatewayState {
     to_core: InputSender,
@@ -60,7 +60,7 @@ impl AdminGateway {
     }
 
     /// From now on, `monitor` answers requests for the log and the metrics.
-    pub fn set_monitor(&self, monitor: Arc<NodeTelemetryState>) {
+    pub(crate) fn set_monitor(&self, monitor: Arc<NodeTelemetryState>) {
         self.0.telemetry.get_or_init(|| monitor);
     }
 
@@ -167,7 +167,7 @@ impl AdminGateway {
     }
 
     /// The table of client names, which are added to answers about clients.
-    pub fn client_names(&self) -> ClientNames {
+    pub(crate) fn client_names(&self) -> ClientNames {
         self.0.client_names.clone()
     }
 

@@ -31,7 +31,7 @@ use crate::telemetry::access::{self, HttpClientPrivilege};
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The HTTP port, which accepts connections according to `UnknownConnectionSlots`.
-pub struct HttpPort {
+pub(crate) struct HttpPort {
     listener: TcpListener,
     connection_slots: UnknownConnectionSlots,
     access_rules: HttpAccessRules,
@@ -149,7 +149,7 @@ impl Connected<IncomingStream<'_, HttpPort>> for HttpClientPrivilege {
 
 type CloseSignal = BoxFuture<'static, ()>;
 
-pub struct HttpStream {
+pub(crate) struct HttpStream {
     stream: MaybeTlsStream,
     is_administrator: bool,
     /// Resolves when the connection's slot is needed, or its certificate is no longer valid. None once it must close.

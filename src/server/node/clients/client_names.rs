@@ -15,10 +15,10 @@ use crate::system::lock;
 
 /// Where each connected Durus client comes from, by its connection number.
 #[derive(Clone, Default)]
-pub struct ClientNames(Arc<Mutex<HashMap<ConnId, String>>>);
+pub(crate) struct ClientNames(Arc<Mutex<HashMap<ConnId, String>>>);
 
 /// Keeps a client's name registered until it is dropped.
-pub struct ClientNameGuard<'a>(&'a ClientNames, ConnId);
+pub(crate) struct ClientNameGuard<'a>(&'a ClientNames, ConnId);
 
 impl Drop for ClientNameGuard<'_> {
     fn drop(&mut self) {
@@ -43,7 +43,7 @@ impl ClientNames {
     }
 
     /// Adds the clients' names to a reply for `ctl top`. A refusal is returned unchanged.
-    pub fn add_to_top_reply(&self, reply: AdminReply) -> AdminReply {
+    pub(crate) fn add_to_top_reply(&self, reply: AdminReply) -> AdminReply {
         let Ok(mut top) = serde_json::from_slice::<NodeActivityReport>(&reply.json) else {
             return reply;
         };

@@ -40,7 +40,7 @@ const PARTS_MAX: usize = 16;
 
 /// All open connections. The core's thread sends through this.
 #[derive(Clone, Default)]
-pub struct ClientConnectionTable(Arc<Mutex<HashMap<ConnId, ClientConnectionHandle>>>);
+pub(crate) struct ClientConnectionTable(Arc<Mutex<HashMap<ConnId, ClientConnectionHandle>>>);
 
 /// The handle through which the core's thread sends to one client's connection.
 struct ClientConnectionHandle {
@@ -86,7 +86,7 @@ enum WriteQueueItem {
 }
 
 /// Why the core closes a connection.
-pub struct CloseCause {
+pub(crate) struct CloseCause {
     pub reason: String,
     /// The key of the limit that was exceeded, if there was one.
     pub limit: Option<&'static str>,
@@ -130,7 +130,7 @@ fn parts_after_written_bytes(parts: Vec<Bytes>, mut written: usize) -> impl Iter
 }
 
 /// The core's answers. All answers of one round are sent together.
-pub struct ReplyBatcher {
+pub(crate) struct ReplyBatcher {
     clients: ClientConnectionTable,
     to_core: InputSender,
     /// The answers for each connection, with the connections in the order of their first answer.
@@ -196,7 +196,7 @@ impl ReplyBatcher {
     }
 
     /// At shutdown: sends the remaining data of all connections and closes them.
-    pub fn close_all(&mut self) {
+    pub(crate) fn close_all(&mut self) {
         self.flush();
         self.clients.close_all();
     }
@@ -204,7 +204,7 @@ impl ReplyBatcher {
 
 impl ClientConnectionTable {
     /// The clients with output that has not yet been written to the socket.
-    pub fn unflushed(&self) -> HashSet<ConnId> {
+    pub(crate) fn unflushed(&self) -> HashSet<ConnId> {
         let table = lock(&self.0);
         let behind =
             table.iter().filter(|(_, client)| client.send_backlog.bytes.load(Ordering::SeqCst) > 0);
@@ -230,7 +230,7 @@ impl ClientConnectionTable {
     }
 }
 
-pub struct SharedClientState {
+pub(crate) struct SharedClientState {
     pub names: super::client_names::ClientNames,
     pub clients: ClientConnectionTable,
     /// Limit for the data that waits for one client, in bytes.

@@ -34,13 +34,13 @@ use crate::net::{ACCEPT_PAUSE, ServeError, bind, tls_port};
 use crate::security::{AcceptedCallerKind, PortTls};
 
 /// Greatest number of unfinished handshakes on one listener. All clients of a failed node may arrive at once.
-pub const PENDING_HANDSHAKES_MAX: usize = 1024;
+pub(crate) const PENDING_HANDSHAKES_MAX: usize = 1024;
 /// File descriptors for each TLS client: the connection and the pair of local sockets.
-pub const FDS_PER_TLS_CLIENT: u64 = 3;
+pub(crate) const FDS_PER_TLS_CLIENT: u64 = 3;
 
 /// The access rules of a listener. The default is for `listen.durus`, to which only the node's own rules apply.
 #[derive(Default)]
-pub struct ListenerAccessRules {
+pub(crate) struct ListenerAccessRules {
     allowed_networks: Option<Networks>,
     session_policy: ListenerPolicy,
     client_quota: Option<ClientConnectionQuota>,
@@ -48,7 +48,7 @@ pub struct ListenerAccessRules {
 }
 
 impl ListenerAccessRules {
-    pub fn from_config(
+    pub(crate) fn from_config(
         listener: &Listener,
         cluster: &str,
         log: &Logger,
@@ -64,7 +64,7 @@ impl ListenerAccessRules {
 }
 
 /// Binds all Durus listeners. Sockets that systemd has `passed` replace the `plain` addresses.
-pub async fn bind_all(
+pub(crate) async fn bind_all(
     (plain, listeners): (&[DurusAddress], &[Listener]),
     passed: Vec<SystemdListener>,
     unix: &UnixSocketPermissions,
@@ -95,14 +95,14 @@ pub async fn bind_all(
 }
 
 /// A connection that the previous process has accepted.
-pub struct InheritedClient {
+pub(crate) struct InheritedClient {
     pub conn: ConnId,
     pub client_description: String,
     pub socket: OwnedFd,
 }
 
 /// Accepts connections until the signal `until`. Closes them when the port stops, and waits for them to end.
-pub async fn accept(
+pub(crate) async fn accept(
     port: Arc<SharedClientState>,
     listener: Arc<BoundDurusListener>,
     access_rules: ListenerAccessRules,

@@ -12,20 +12,20 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::durus_listener::{FDS_PER_TLS_CLIENT, PENDING_HANDSHAKES_MAX};
 use crate::config::{self, Listener};
 use crate::net::strangers::{SLOTS_PER_PORT, reduce_slots_per_port};
-pub use crate::telemetry::log::LogThrottle;
+pub(crate) use crate::telemetry::log::LogThrottle;
 
 /// Files that are reserved for the process itself: data files, logs, and the connections of peers.
 const RESERVED_FDS: u64 = 256;
 /// The connection slots of the peer port, the HTTP port and the socket for `ctl`.
 const CONNECTION_SLOT_FDS: u64 = 3 * SLOTS_PER_PORT as u64;
 
-pub const CLIENTS_MAX: &str = "clients_max";
-pub const SESSION_BYTES_MAX: &str = "session_bytes_max";
-pub const COMMAND_MAX: &str = packmaster_core::durus::COMMAND_MAX;
-pub const PEER_QUEUE_BYTES_MAX: &str = "peer_queue_bytes_max";
+pub(crate) const CLIENTS_MAX: &str = "clients_max";
+pub(crate) const SESSION_BYTES_MAX: &str = "session_bytes_max";
+pub(crate) const COMMAND_MAX: &str = packmaster_core::durus::COMMAND_MAX;
+pub(crate) const PEER_QUEUE_BYTES_MAX: &str = "peer_queue_bytes_max";
 
 /// Counts and logs how often each limit was exceeded, by its key in `[limits]`. Enforces none of them.
-pub struct LimitHitCounters {
+pub(crate) struct LimitHitCounters {
     log: Logger,
     by_key: BTreeMap<&'static str, LimitHitCounter>,
 }
@@ -41,7 +41,7 @@ struct LimitHitCounter {
 
 /// A limit for the number of connected clients.
 #[derive(Clone)]
-pub struct ClientConnectionQuota {
+pub(crate) struct ClientConnectionQuota {
     free_permits: Arc<Semaphore>,
     pub max: usize,
 }
@@ -71,7 +71,7 @@ impl LimitHitCounters {
     }
 
     /// Counts and logs an exceeded limit. `whom` is the connection that was closed for it, and `why` the reason.
-    pub fn record_exceeded(&self, key: &'static str, whom: &str, why: &str) {
+    pub(crate) fn record_exceeded(&self, key: &'static str, whom: &str, why: &str) {
         let limit = self.by_key.get(key).unwrap_or_else(|| panic!("limit {key} is not listed"));
         limit.exceeded_count.fetch_add(1, Ordering::Relaxed);
         let Some(left_out) = limit.log_throttle.admit_line() else { return };
@@ -80,7 +80,7 @@ impl LimitHitCounters {
     }
 
     /// For each limit: its key, its value, and how often it was exceeded.
-    pub fn values_and_hit_counts(&self) -> Vec<(&'static str, f64, u64)> {
+    pub(crate) fn values_and_hit_counts(&self) -> Vec<(&'static str, f64, u64)> {
         let hits = |limit: &LimitHitCounter| limit.exceeded_count.load(Ordering::Relaxed);
         self.by_key.iter().map(|(key, limit)| (*key, limit.limit_value, hits(limit))).collect()
     }
@@ -95,7 +95,7 @@ pub(crate) fn fit_to_open_files(limits: &mut config::Limits, listeners: &[Listen
 /// Raises the number of files that this process may open, so that it is enough for `clients_max`. If the system does
 /// not allow so many, returns a lower number of clients and logs that. Other connections then get fewer places as well,
 /// so that no number of connections can take the files that the process needs for its data.
-pub fn raise_fd_limit(clients_max: usize, tls_listeners: usize, log: &Logger) -> usize {
+pub(crate) fn raise_fd_limit(clients_max: usize, tls_listeners: usize, log: &Logger) -> usize {
     // systemd allows this call in every filter: it is in the set @default.
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let [may, most] = [current, maximum].map(|limit| limit.unwrap_or(u64::MAX));

@@ -45,7 +45,7 @@ const SHORT_ROUND: Duration = Duration::from_millis(5);
 
 /// All open links of this process.
 #[derive(Clone)]
-pub struct ProxyLinks {
+pub(crate) struct ProxyLinks {
     open_links: Arc<Mutex<HashMap<LinkId, Arc<Link>>>>,
     last_link_id: Arc<AtomicU64>,
     to_core: InputSender,
@@ -103,7 +103,7 @@ impl ProxyLinks {
     }
 
     /// Carries messages between the connection and the core. Returns why the link ended.
-    pub async fn converse(&self, frames: FrameReader<MaybeTlsStream>, peer: &str) -> String {
+    pub(crate) async fn converse(&self, frames: FrameReader<MaybeTlsStream>, peer: &str) -> String {
         self.relay_messages(frames, peer, String::new())
             .await
             .unwrap_or_else(|error| error.to_string())
@@ -242,7 +242,7 @@ impl Link {
 }
 
 /// Collects the core's outgoing messages, so that those of one round are sent together.
-pub struct Outbox {
+pub(crate) struct Outbox {
     links: ProxyLinks,
     pending_frames_by_link: BTreeMap<LinkId, BytesMut>,
     has_more_than_pongs: bool,

@@ -10,7 +10,7 @@ pub fn new_uuid() -> Result<[u8; 16], IdentityError> {
 }
 
 /// A random boot id. It is odd: see `BootId::for_proxy`.
-pub fn new_boot_id() -> Result<BootId, IdentityError> {
+pub(crate) fn new_boot_id() -> Result<BootId, IdentityError> {
     let mut bytes = [0; 8];
     getrandom::fill(&mut bytes).map_err(IdentityError::Random)?;
     Ok(BootId(u64::from_be_bytes(bytes) | 1))

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use packmaster_core::control::Role;
-pub use packmaster_core::datadir::founders::write_founders;
+pub(crate) use packmaster_core::datadir::founders::write_founders;
 use packmaster_core::datadir::founders::{MEMBERS, has_usable_raft_log, read_founders};
 use packmaster_core::datadir::import::{self, ImportError};
 use packmaster_core::datadir::rescue::{self, RescueError, RescueNodeConfig};
@@ -65,7 +65,7 @@ fn import_error_advice(error: &io::Error) -> &'static str {
 
 impl PrepareError {
     /// How many bytes must be free before another attempt makes sense; None if the error has another reason.
-    pub fn space_needed(&self) -> Option<u64> {
+    pub(crate) fn space_needed(&self) -> Option<u64> {
         match self {
             PrepareError::Disk(error)
             | PrepareError::Identity(IdentityError::Disk(error))
@@ -121,7 +121,7 @@ pub fn lock(config: &Config) -> Result<(Arc<CheckedDisk>, DirLock), PrepareError
 }
 
 /// The remaining steps of preparing, for a directory that this process has locked.
-pub fn prepare_locked(
+pub(crate) fn prepare_locked(
     (disk, lock): (Arc<CheckedDisk>, DirLock),
     config: &Config,
     new_disk: [u8; 16],

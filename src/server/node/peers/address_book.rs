@@ -78,7 +78,7 @@ impl AddressBook {
     }
 
     /// The name that this member's certificate must have. A renamed member may use its old or its new name.
-    pub fn certified_name(&self, id: NodeId, name_in_certificate: &str) -> String {
+    pub(crate) fn certified_name(&self, id: NodeId, name_in_certificate: &str) -> String {
         let reported = self.borrow_addresses().reported_names.get(&id).cloned();
         let reported = reported.filter(|name| name == name_in_certificate);
         reported.or_else(|| Some(self.find(id)?.name)).unwrap_or_default()
@@ -90,7 +90,7 @@ impl AddressBook {
     }
 
     /// For a member that has moved: its address in this node's configuration, if that differs from the new address.
-    pub fn configured(&self, id: NodeId) -> Option<String> {
+    pub(crate) fn configured(&self, id: NodeId) -> Option<String> {
         self.borrow_addresses().configured_addresses.get(&id).cloned()
     }
 
@@ -104,7 +104,7 @@ impl AddressBook {
     }
 
     /// The members as reported to other nodes, which may be behind and not know a member yet.
-    pub fn members_for_hello(&self) -> Vec<control::Member> {
+    pub(crate) fn members_for_hello(&self) -> Vec<control::Member> {
         let all = self.borrow_addresses();
         let describe = |member: &Member| {
             let name =
@@ -116,7 +116,7 @@ impl AddressBook {
     }
 
     /// Returns when this node no longer accepts connections from the node `id`.
-    pub async fn until_unlisted(&self, id: NodeId) {
+    pub(crate) async fn until_unlisted(&self, id: NodeId) {
         let is_unlisted =
             |others: &PeerAddresses| others.members.iter().all(|member| member.id != id);
         self.0.subscribe().wait_for(is_unlisted).await.expect("this book is the sender");
@@ -129,7 +129,7 @@ impl AddressBook {
 
 /// Whether this node's configured peer address has changed since it was last reported to the cluster, and the cluster
 /// does not have the new address yet.
-pub fn has_this_node_moved(members: &[control::Member], config: &Config) -> bool {
+pub(crate) fn has_this_node_moved(members: &[control::Member], config: &Config) -> bool {
     let peer = &config.me().peer;
     let me = members.iter().find(|member| member.id == config.node.0);
     me.is_some_and(|me| {
@@ -144,7 +144,7 @@ pub(in crate::node) fn member_from_protobuf(member: control::Member) -> Member {
 }
 
 /// A member as nodes describe it to each other.
-pub fn member_to_protobuf(member: &Member) -> control::Member {
+pub(crate) fn member_to_protobuf(member: &Member) -> control::Member {
     member.message()
 }
 

@@ -182,7 +182,7 @@ impl OwnIdentity {
     }
 
     /// Checks that this certificate is that of the member with this name.
-    pub fn check_certificate(&self, shown: &Identity, name: &str) -> Result<(), HelloError> {
+    pub(crate) fn check_certificate(&self, shown: &Identity, name: &str) -> Result<(), HelloError> {
         let cluster = &self.cluster;
         if (shown.role, &*shown.name, &shown.cluster) == (Role::Node, name, cluster) {
             return Ok(());

@@ -69,7 +69,7 @@ const FAST_KEEPALIVES_WHEN_BUSY: u64 = 1000 / BUSY_PULSE_EVERY_MS;
 const DIRECT_WRITE_BYTES_MAX: usize = 64 << 10;
 
 /// All links. The core's thread sends through this. When it is dropped, every link sends its queue and closes.
-pub struct Links {
+pub(crate) struct Links {
     links: BTreeMap<NodeId, LinksToPeer>,
     inbound_notifier: InboundPeerNotifier,
     pub(in crate::node) context: SharedLinkContext,
@@ -82,7 +82,7 @@ struct LinksToPeer {
     lanes: [LinkSender; LANES.len()],
 }
 
-pub struct SharedLinkContext {
+pub(crate) struct SharedLinkContext {
     pub me: OwnIdentity,
     pub guard: TransportSecurity,
     pub to_core: InputSender,
@@ -163,7 +163,7 @@ impl Drop for QueuedBytesGuard {
 
 /// The listener uses this to report what it sees of the peers' own connections.
 #[derive(Clone, Default)]
-pub struct InboundPeerNotifier(Arc<Mutex<BTreeMap<NodeId, Arc<SharedLinkState>>>>);
+pub(crate) struct InboundPeerNotifier(Arc<Mutex<BTreeMap<NodeId, Arc<SharedLinkState>>>>);
 
 impl InboundPeerNotifier {
     /// The peer has opened its control connection, so it is running.
@@ -194,7 +194,7 @@ impl Links {
         Links { links: BTreeMap::new(), inbound_notifier, context, link_tasks: JoinSet::new() }
     }
 
-    pub fn inbound_notifier(&self) -> InboundPeerNotifier {
+    pub(crate) fn inbound_notifier(&self) -> InboundPeerNotifier {
         self.inbound_notifier.clone()
     }
 
@@ -216,14 +216,14 @@ impl Links {
     }
 
     /// Sets the origin, so that nodes of another cluster with the same name are refused. Empty means not known yet.
-    pub fn set_origin(&self, origin: Bytes) {
+    pub(crate) fn set_origin(&self, origin: Bytes) {
         if !origin.is_empty() {
             self.context.me.origin.get_or_init(|| origin);
         }
     }
 
     /// Sets what later hellos report: the greatest id that a member ever had, and whether this node has moved.
-    pub fn set_hello_fields(&self, last_node: u64, moved: bool) {
+    pub(crate) fn set_hello_fields(&self, last_node: u64, moved: bool) {
         self.context.me.last_node.store(last_node, Ordering::Release);
         self.context.me.moved.store(moved, Ordering::Release);
     }

@@ -23,12 +23,12 @@ use tokio::time::{sleep, timeout};
 pub(in crate::node) use self::admin_requests::serve_admin_requests;
 pub(in crate::node) use self::authentication::identity_from_certificate;
 use self::authentication::{authenticate_host_user, reason_to_reject_member};
-pub use self::latest_connections::LatestConnections;
+pub(crate) use self::latest_connections::LatestConnections;
 use self::read_half::{MessageSource, feed_messages_to_core};
 use super::address_book::AddressBook;
 use super::hello::{OwnIdentity, PeerKind};
 use super::links::InboundPeerNotifier;
-pub use crate::net::ACCEPT_PAUSE;
+pub(crate) use crate::net::ACCEPT_PAUSE;
 use crate::net::admission::{IpAllowlistFilter, PortKind};
 use crate::net::frame::{ADMIN_BYTES_MAX, FrameError, FrameReader, HELLO_BYTES_MAX};
 use crate::net::handshakes::TlsHandshakeScheduler;
@@ -50,7 +50,7 @@ mod authentication;
 mod latest_connections;
 mod read_half;
 
-pub struct PeerPortContext {
+pub(crate) struct PeerPortContext {
     pub book: AddressBook,
     pub me: OwnIdentity,
     pub guard: TransportSecurity,
@@ -88,7 +88,7 @@ impl PeerPortContext {
 
 /// Limits how often each kind of invalid connection is logged.
 #[derive(Default)]
-pub struct RefusalLogThrottles([LogThrottle; 7]);
+pub(crate) struct RefusalLogThrottles([LogThrottle; 7]);
 
 impl RefusalLogThrottles {
     fn throttle_for(&self, error: &ProtocolError) -> &LogThrottle {
@@ -127,7 +127,7 @@ pub(in crate::node) enum ProtocolError {
 }
 
 /// Accepts connections until the node stops. Each connection notices the stop by itself.
-pub async fn run_accept_loop(port: Arc<PeerPortContext>, mut listener: TcpListener) {
+pub(crate) async fn run_accept_loop(port: Arc<PeerPortContext>, mut listener: TcpListener) {
     let mut connections = JoinSet::new();
     let mut places = UnknownConnectionSlots::default();
     loop {

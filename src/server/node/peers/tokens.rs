@@ -94,7 +94,7 @@ impl Rejections {
 }
 
 #[derive(Debug, PartialEq)]
-pub struct TokenCheckResult {
+pub(crate) struct TokenCheckResult {
     /// The hello comes from the process at the member's address.
     pub is_address_verified: bool,
     /// The hello has brought a new token, so connections to this member may be accepted now.
@@ -117,7 +117,7 @@ impl AddressValidationTokens {
         Ok(AddressValidationTokens(Arc::new(Mutex::new(all))))
     }
 
-    pub fn create_token_if_missing(&self, peer: NodeId) {
+    pub(crate) fn create_token_if_missing(&self, peer: NodeId) {
         let new = || PeerTokenState {
             token_sent_to_peer: random_token().expect("there was one at the start"),
             ..PeerTokenState::default()
@@ -126,13 +126,13 @@ impl AddressValidationTokens {
     }
 
     /// The member has moved: its new address gets a new token.
-    pub fn replace_token(&self, peer: NodeId) {
+    pub(crate) fn replace_token(&self, peer: NodeId) {
         if let Some(peer) = lock(&self.0).get_mut(&peer) {
             peer.token_sent_to_peer = random_token().expect("there was one at the start");
         }
     }
 
-    pub fn add_tokens_to_hello(&self, peer: NodeId, hello: &mut Hello) {
+    pub(crate) fn add_tokens_to_hello(&self, peer: NodeId, hello: &mut Hello) {
         if let Some(peer) = lock(&self.0).get(&peer) {
             hello.token = peer.token_sent_to_peer.clone();
             let received = peer.verified_peer_token.iter().chain(&peer.unverified_peer_tokens);
@@ -141,7 +141,12 @@ impl AddressValidationTokens {
     }
 
     /// Checks the tokens in the hello of a connection in `peer`'s name.
-    pub fn check_hello(&self, peer: NodeId, hello: &Hello, now: Instant) -> TokenCheckResult {
+    pub(crate) fn check_hello(
+        &self,
+        peer: NodeId,
+        hello: &Hello,
+        now: Instant,
+    ) -> TokenCheckResult {
         let mut all = lock(&self.0);
         let Some(peer) = all.get_mut(&peer) else {
             return TokenCheckResult {
@@ -183,7 +188,7 @@ impl AddressValidationTokens {
 
     /// Whether the refusals in `peer`'s name may only mean that `address` has a host name whose record is not up to
     /// date.
-    pub fn may_be_stale_dns(&self, peer: NodeId, address: &str) -> bool {
+    pub(crate) fn may_be_stale_dns(&self, peer: NodeId, address: &str) -> bool {
         let all = lock(&self.0);
         let lasted =
             all.get(&peer).and_then(|peer| peer.rejections.as_ref()).map(Rejections::duration);

@@ -46,7 +46,7 @@ const MODULES_BY_COMPONENT: [(&str, &[&str]); 11] = [
 ];
 
 #[derive(Debug, thiserror::Error)]
-pub enum UnknownLogNameError {
+pub(crate) enum UnknownLogNameError {
     #[error("there is no log component {0:?}; the components are {all}",
         all = Vec::from_iter(component_names()).join(", "))]
     Room(String),

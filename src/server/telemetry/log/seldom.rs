@@ -10,7 +10,7 @@ const LINE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Allows one line in the log per second, however often something happens.
 #[derive(Default)]
-pub struct LogThrottle(Mutex<LastLogged>);
+pub(crate) struct LogThrottle(Mutex<LastLogged>);
 
 #[derive(Default)]
 struct LastLogged {
@@ -20,7 +20,7 @@ struct LastLogged {
 
 impl LogThrottle {
     /// Counts one more event. Returns `Some` if it should be logged, with the number of events that were not.
-    pub fn admit_line(&self) -> Option<u64> {
+    pub(crate) fn admit_line(&self) -> Option<u64> {
         let mut last = lock(&self.0);
         if last.last_line_time.is_some_and(|at| at.elapsed() < LINE_INTERVAL) {
             last.skipped_count += 1;

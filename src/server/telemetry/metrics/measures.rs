@@ -121,7 +121,7 @@ impl EventMetrics {
         self.step_durations.get_or_create_owned(&[("input", input)])
     }
 
-    pub fn conflict(&self, why: ConflictCause) -> Counter {
+    pub(crate) fn conflict(&self, why: ConflictCause) -> Counter {
         let reason = match why {
             ConflictCause::Write => "write",
             ConflictCause::Read => "read",
@@ -148,7 +148,7 @@ impl EventMetrics {
         self.elections_by_reason.get_or_create_owned(&[("reason", election_reason_name(reason))])
     }
 
-    pub fn note_latency(&self, us: u64) {
+    pub(crate) fn note_latency(&self, us: u64) {
         lock(&self.latency).add(CommitLatencyTotals {
             commit_count: 1,
             sum_us: us,
@@ -156,11 +156,11 @@ impl EventMetrics {
         });
     }
 
-    pub fn note_latencies(&self, commit_count: u64, sum_us: u64) {
+    pub(crate) fn note_latencies(&self, commit_count: u64, sum_us: u64) {
         lock(&self.latency).add(CommitLatencyTotals { commit_count, sum_us, slowest_us: 0 });
     }
 
-    pub fn note_slowest(&self, us: u64) {
+    pub(crate) fn note_slowest(&self, us: u64) {
         lock(&self.latency)
             .add(CommitLatencyTotals { slowest_us: us, ..CommitLatencyTotals::default() });
     }

@@ -50,7 +50,7 @@ fn parse_cpu_seconds(stat: &str) -> Option<f64> {
 }
 
 /// The limits: key, value (a count, bytes or seconds), and how often each was exceeded since the process started.
-pub fn add_limit_metrics(all: &[(&'static str, f64, u64)], out: &mut Exposition) {
+pub(crate) fn add_limit_metrics(all: &[(&'static str, f64, u64)], out: &mut Exposition) {
     crate::metrics! { out;
         "limit", "A key of [limits] in the configuration: a count, bytes, or seconds.",
             for &(key, value, _) in all => {"limit": key} value;
@@ -60,7 +60,7 @@ pub fn add_limit_metrics(all: &[(&'static str, f64, u64)], out: &mut Exposition)
 }
 
 /// How many connections each port has denied since the process started.
-pub fn add_denied_connections(all: &[(&'static str, u64)], out: &mut Exposition) {
+pub(crate) fn add_denied_connections(all: &[(&'static str, u64)], out: &mut Exposition) {
     crate::metrics! { out;
         "denied_connections_total", "Connections that were refused for their address, their certificate or their \
             greeting.",

@@ -19,7 +19,7 @@ const COMMANDS_PER_PING_MAX: u32 = 200_000;
 
 /// On a proxy: what its clients did since the last ping.
 #[derive(Clone, Default)]
-pub struct UnreportedProxyMetrics(Arc<Mutex<Option<Measured>>>);
+pub(crate) struct UnreportedProxyMetrics(Arc<Mutex<Option<Measured>>>);
 
 impl UnreportedProxyMetrics {
     pub(super) fn add_milestone(&self, milestone: &Milestone, now: Now) {

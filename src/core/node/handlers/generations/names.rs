@@ -3,8 +3,9 @@
 use crate::node::state::Context;
 use crate::replica::seal_of;
 use crate::replication::wire;
+pub use crate::storage::task::base_file_name as file_name;
+pub(crate) use crate::storage::task::partial_name;
 use crate::storage::task::{FIRST, generation_of};
-pub use crate::storage::task::{base_file_name as file_name, partial_name};
 pub(crate) use crate::storage::task::{is_building, is_partial, temporary_base_name};
 use crate::types::Generation;
 

@@ -245,7 +245,7 @@ impl NewBase {
     }
 
     #[cfg(test)]
-    pub fn built_for_test(file: String, built: FinishedBase) -> NewBase {
+    pub(crate) fn built_for_test(file: String, built: FinishedBase) -> NewBase {
         NewBase { stage: NewBaseStage::Built { file, built } }
     }
 }

@@ -10,7 +10,7 @@ use crate::storage::block_repair::read_unchecked;
 use crate::storage::{CHECK_BLOCK, DiskError, DiskFile};
 
 /// Greatest number of bytes in one comparison; a multiple of the block size.
-pub const COMPARED_BYTES_MAX: u64 = 4 << 20;
+pub(crate) const COMPARED_BYTES_MAX: u64 = 4 << 20;
 /// A comparison ends early when this many blocks differ.
 const DIFFERING_BLOCKS_MAX: usize = 16;
 

@@ -16,7 +16,7 @@ use crate::storage::{Disk, DiskError, DiskFile, crc, disk_space, whole};
 use crate::types::{Chain, Epoch, Seq, Tip};
 
 /// The name of the saved result.
-pub const RESTORED: &str = "restored";
+pub(crate) const RESTORED: &str = "restored";
 const COPY_CHUNK_BYTES: u64 = 1 << 20;
 
 /// The patches that return a damaged file to its state before the damage.

@@ -29,7 +29,7 @@ pub(in crate::node) async fn serve_admin_requests(
         let mut request: AdminRequest = frame::decode("admin request", frame)?;
         request.asked_by = principal.asked_by(&request.asked_by);
         sanitize_reason(&mut request);
-        let reply = match principal.refuse_in(&request, port.gateway.enrolment().is_some()) {
+        let reply = match principal.why_forbidden(&request, port.gateway.enrolment().is_some()) {
             None if let (AdminHandlerKind::Session, Some(durus)) =
                 (handler_of(&request), port.gateway.durus_client_state()) =>
             {

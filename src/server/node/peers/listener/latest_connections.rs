@@ -12,7 +12,7 @@ use crate::system::lock;
 
 /// The newest connection of each peer and lane. A new connection replaces the previous one, whose other end is gone.
 #[derive(Default)]
-pub struct LatestConnections {
+pub(crate) struct LatestConnections {
     next_connection_number: AtomicU64,
     newest_by_peer_and_lane: Mutex<ConnectionTable>,
 }
