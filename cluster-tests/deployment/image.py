@@ -28,7 +28,7 @@ def static_binary():
         package = tomllib.loads((ROOT / 'Cargo.toml').read_text())['workspace']['package']
         run('rustc', 'src/main.rs', '--crate-name=packmaster', f'--edition={package["edition"]}', '-o', output,
             '-Ctarget-feature=+crt-static', '-Cstrip=debuginfo', f'-Ldependency={os.path.dirname(libraries["clap"])}',
-            *(f'--extern={name}={libraries[name]}' for name in ['packmaster', 'packmaster_cli', 'packmaster_server', 'clap']),
+            *(f'--extern={name}={libraries[name]}' for name in ['packmaster_cli', 'packmaster_server', 'clap']),
             cwd=ROOT, timeout=None,
             env=dict(os.environ, CARGO_PKG_NAME='packmaster', CARGO_PKG_VERSION=package['version']))
     return output
