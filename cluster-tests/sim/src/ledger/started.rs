@@ -67,8 +67,12 @@ impl Ledger {
     /// had, before it says anything that counts. A majority, itself included, suffices after the time that makes a
     /// silent node count as dead.
     pub(super) fn is_proved(&mut self, from: usize, lived_us: u64, message: &PeerMessage) {
-        let others = self.disks.len() - 1;
-        // If members change, this checker does not know whom the node must have heard.
+        // An operator who follows the advice may remove a member.
+        let is_removed =
+            |node: &usize| self.members.raft_index > 0 && !self.members.all.contains(node);
+        let others =
+            (0..self.disks.len()).filter(|node| *node != from && !is_removed(node)).count();
+        // If members are added, this checker does not know whom the node must have heard.
         if self.members_change {
             return;
         }
@@ -98,7 +102,7 @@ impl Ledger {
             return;
         }
         assert!(
-            started.heard.len() == others,
+            started.heard.len() >= others,
             "violated ProvedFirst: node {} has just started and has heard only {} other nodes, but says {message:?}",
             from + 1,
             started.heard.len()

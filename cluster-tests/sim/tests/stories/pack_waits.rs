@@ -73,6 +73,9 @@ scenario!(
         cluster.set("pack.rate", "1");
         let pack = cluster.start_pack();
         cluster.wait_until("the master marks", is_marking);
+        // Otherwise the master would be replaced as a stalled one.
+        cluster.toggle_pause(master);
+        cluster.pass(seconds(1));
         cluster.hold_replication();
         cluster.begin_link_without_load(master);
         cluster.wait_for_stored_commit(master);
@@ -83,6 +86,7 @@ scenario!(
         require_reason(cluster, "a commit");
         cluster.release_held();
         cluster.wait_for_client(master);
+        cluster.toggle_pause(master);
         cluster.wait_for_switch(pack);
     }
 );
