@@ -11,8 +11,10 @@ const HOLE: &str = "\0";
 const FILLINGS: [&str; 10] =
     ["1", "", "1h", "db1:3972", "info", "replace", "status", "adopt", "admin", "show"];
 /// What follows `packmaster` in strings that advise no whole command, each with its file.
-const NO_ADVICE: [(&str, &str); 13] = [
+const NO_ADVICE: [(&str, &str); 15] = [
     // sentences, and the first lines of formats
+    ("versions.rs", "{0} is too old for packmaster {PROGRAM_VERSION}"),
+    ("versions.rs", "{0} with {1} cannot talk to packmaster {PROGRAM_VERSION} with {PROTOCOLS}"),
     ("import_mark.rs", "has imported a file into a data directory"),
     ("creation_mark.rs", "has a database in this directory"),
     (

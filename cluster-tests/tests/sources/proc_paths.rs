@@ -10,8 +10,8 @@ use crate::modules::modules_of;
 
 const OWNER: &str = "src/server/procfs";
 /// The roots of all crates in `src/`.
-const CRATES: [&str; 7] =
-    ["src", "src/main", "src/cli", "src/server", "src/server/build", "src/core", "src/features"];
+const CRATES: [&str; 6] =
+    ["src/main", "src/cli", "src/server", "src/server/build", "src/core", "src/features"];
 
 #[test]
 fn only_one_module_names_paths_in_proc() {

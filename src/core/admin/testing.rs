@@ -56,6 +56,14 @@ pub fn sketched(mut message: ControlState) -> State {
     if let Some(seal) = message.pack.as_mut().and_then(|pack| pack.seal.as_mut()) {
         seal.cut_chain = zeros();
     }
+    for odd in message.odd_builds.iter_mut().filter(|odd| odd.base_hash.is_empty()) {
+        odd.base_hash = zeros();
+    }
+    for loss in message.losses.iter_mut().filter(|loss| loss.kept.is_empty()) {
+        loss.transactions = loss.transactions.max(1);
+        (loss.to_seq, loss.kept) = (loss.after_seq + loss.transactions, "orphan".into());
+    }
+    message.last_node = message.members.iter().map(|member| member.id).max().unwrap_or(0);
     let voters = message.members.iter().filter(|member| member.role == "voter");
     let mut voters = Vec::from_iter(voters.map(|member| member.id));
     if let Some(elect) = &mut message.mastership {

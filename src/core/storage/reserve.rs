@@ -231,7 +231,7 @@ mod tests {
     #[test]
     fn a_failed_sync_is_not_repeated() {
         let disk = disk_with_reserve();
-        assert!(retry_with_reserve(&disk, || Err::<(), _>(no_space("sync"))).is_err());
+        assert!(retry_with_reserve(&disk, || Err::<(), _>(no_space(DiskVerb::SyncFile))).is_err());
         assert_eq!(reserved_bytes(&disk), RESERVE_BYTES);
     }
 }

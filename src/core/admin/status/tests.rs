@@ -3,7 +3,7 @@
 use packmaster_proto::control::{
     BadBlocks, CertificateReport, Disbelief, Elect, FenceCommand, GenerationRecord, Member,
     NodeReport, OddBuild, OddityKind, PackProgress, PackSeal, PackState, Process, Quarantine,
-    QuarantineCause,
+    QuarantineCause, SpaceReport,
 };
 use packmaster_proto::replication::{Position, Tip};
 
@@ -444,6 +444,9 @@ fn pause_stands_out() {
 fn a_disk_without_space_for_a_pack_is_reported_early() {
     let mut view = cluster(3);
     edit(&mut view, 2).free_bytes = 1 << 20;
+    let (capacity_bytes, live_bytes) = (2 << 20, 1 << 20);
+    edit(&mut view, 2).pack_space =
+        Some(SpaceReport { capacity_bytes, live_bytes, ..Default::default() });
     let status = status(&view);
     assert!(status.next[0].contains("1.0 MiB free"), "{:?}", status.next);
 }
@@ -452,7 +455,10 @@ fn a_disk_without_space_for_a_pack_is_reported_early() {
 fn a_pack_is_shown_by_node() {
     let mut view = cluster(3);
     let seal = PackSeal { pack_seq: 90, cut_seq: 95, dead_count: 40, ..Default::default() };
+    let base_hash = bytes::Bytes::from(vec![3; 20]);
     let pack = PackState {
+        id: 8,
+        base_hash: base_hash.clone(),
         generation: 3,
         started_wall_us: 1_700_000_000_000_000,
         asked_by: "dba@host".into(),
@@ -461,8 +467,14 @@ fn a_pack_is_shown_by_node() {
         ..Default::default()
     };
     view.sketch().pack = Some(pack);
-    let progress =
-        PackProgress { generation: 3, phase: "build".into(), permille: 413, ..Default::default() };
+    let progress = PackProgress {
+        pack: 8,
+        base_hash,
+        generation: 3,
+        phase: "build".into(),
+        permille: 413,
+        ..Default::default()
+    };
     edit(&mut view, 2).pack = Some(progress.clone());
     assert_eq!(status(&view).pack.unwrap().nodes[2].phase, "waiting", "it has restarted");
     let rechaining = PackProgress {

@@ -12,7 +12,7 @@ use slog::Logger;
 use crate::clock::ClusterClockEstimator;
 use crate::control::{Settings, State};
 use crate::delays::MASTER_GONE_MS;
-use crate::node::ExitCause;
+use crate::node::state::io::ExitCause;
 use crate::node::state::local_file::{AcknowledgedPosition, PendingDiskTasks};
 use crate::node::state::loss_signs::LossSigns;
 use crate::node::state::members::UnconfirmedMembership;

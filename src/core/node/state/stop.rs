@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::admin::rfc3339;
 use crate::delays::{STOP_PATIENCE_MS, STOP_PATIENCE_MS_MAX};
 use crate::failover::speed::Steps;
-use crate::node::ExitCause;
+use crate::node::state::io::ExitCause;
 use crate::node::state::{Context, peers, speed};
 use crate::policy::quorums::reports_needed;
 use crate::storage::DiskError;
