@@ -7,6 +7,8 @@ use std::time::Duration;
 use std::{env, fs};
 
 use anyhow::{Context, Result, ensure};
+use packmaster_core::admin::model::Status;
+use packmaster_core::admin::{status, testing};
 use serde_json::Value;
 
 use crate::child::Limited;
@@ -89,6 +91,22 @@ pub fn release((version, commit): (&str, &str)) -> Option<PathBuf> {
     // Without optimization, even idle nodes keep the machine busy.
     permit::take();
     Some(dir.join("packmaster"))
+}
+
+/// Reads the status that an earlier release has printed. A field that it lacks gets the value of a quiet cluster.
+pub fn status_of_any_release(mut json: Value) -> serde_json::Result<Status> {
+    fn fill(json: &mut Value, sample: Value) {
+        if let (Value::Object(fields), Value::Object(sample)) = (json, sample) {
+            for (name, value) in sample {
+                fill(fields.entry(name).or_insert(value.clone()), value);
+            }
+        }
+    }
+    if json["nodes"][0]["version"] != env!("CARGO_PKG_VERSION") {
+        let quiet = Status { problems: Vec::new(), steps: Vec::new(), ..status::status(&testing::view(1)) };
+        fill(&mut json, serde_json::to_value(quiet)?);
+    }
+    serde_json::from_value(json)
 }
 
 /// Gives the sources of a release the versions, features and profiles that libraries have in this workspace.

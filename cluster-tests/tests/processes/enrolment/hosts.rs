@@ -8,7 +8,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
-use cluster_tests::binary::packmaster;
+use cluster_tests::binary::{packmaster, status_of_any_release};
 use cluster_tests::child::{Limited, Running};
 use cluster_tests::cluster::{STEADY_SILENCE, command_on};
 use cluster_tests::fixture::print;
@@ -182,7 +182,7 @@ impl Hosts {
     ) -> Status {
         wait::until_ok_within(what, limit, || {
             let json = self.attempt(host, "packmaster status --json")?;
-            serde_json::from_str(&json).ok().filter(&holds).ok_or(json)
+            serde_json::from_str(&json).and_then(status_of_any_release).ok().filter(&holds).ok_or(json)
         })
     }
 
