@@ -103,7 +103,8 @@ pub fn status_of_any_release(mut json: Value) -> serde_json::Result<Status> {
         }
     }
     if json["nodes"][0]["version"] != env!("CARGO_PKG_VERSION") {
-        let quiet = Status { problems: Vec::new(), steps: Vec::new(), ..status::status(&testing::view(1)) };
+        let quiet =
+            Status { problems: Vec::new(), steps: Vec::new(), ..status::status(&testing::view(1)) };
         fill(&mut json, serde_json::to_value(quiet)?);
     }
     serde_json::from_value(json)

@@ -22,7 +22,7 @@ pub fn options_for(mutant: Mutant) -> Options {
         M::PositionNotProved => Options::with_rollbacks(),
         M::SnapshotBeforeOwnCommit | M::EarlierVersionNotTold => Options::with_snapshot_reads(),
         M::CommitTurnAwaitsAttempt => Options { nodes: 1, ..slow_job(SlowJob::Writes) },
-        M::AttemptTurnsExclusive => slow_job(SlowJob::Writes),
+        M::AttemptTurnsExclusive | M::ReservationNeverGrows => slow_job(SlowJob::Writes),
         M::TurnCoversCache => slow_job(SlowJob::HasWarmCache),
         M::TurnNeverWidens | M::ProgressTakenForWaiting => {
             Options { nodes: 1, ..slow_job(SlowJob::UsesManyObjects) }
@@ -289,7 +289,7 @@ pub fn options_for(mutant: Mutant) -> Options {
             ..usual
         },
         M::LevelNotAwaited => Options::with_older_version(),
-        M::StarvingNotReserved | M::ReservationNeverGrows => Options::with_starving(),
+        M::StarvingNotReserved => Options::with_starving(),
         M::LateBeatBelieved => Options::with_late_beats(),
         M::SilenceNeverWidens | M::ElectionsCostNothing => Options::with_stalls(),
         M::IdleNodeRepeatsAll

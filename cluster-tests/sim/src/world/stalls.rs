@@ -12,6 +12,8 @@ const PACKED_US: u64 = 60_000_000;
 const FORGOTTEN_US: u64 = 10_000_000;
 const ASKED_US: u64 = 120_000;
 const SHORT_STALL_US: u64 = 125_000;
+/// A stall that causes an election only if the pulses before it were punctual.
+const TOLERATED_STALL_US: u64 = 300_000;
 /// After this many short stalls, further ones must cause no election.
 const SHORT_STALLS: usize = 12;
 
@@ -57,8 +59,22 @@ impl World {
             );
             self.count("stalls tolerated");
         }
-        self.until(self.now + 2 * CALM_US, |_| false);
+        self.stall_after_a_stall_of_all();
         self.rest_equal();
+    }
+
+    /// The nodes have just seen each other late, so the master may stall as long again.
+    fn stall_after_a_stall_of_all(&mut self) {
+        self.until(self.now + FORGOTTEN_US, |_| false);
+        (0..self.hosts.len()).for_each(|node| self.stall(node, TOLERATED_STALL_US));
+        self.until(self.now + CALM_US, |_| false);
+        let master = self.ledger.master().expect("a healthy cluster has a master");
+        let before = self.fences.len();
+        self.stall(master, TOLERATED_STALL_US);
+        assert!(
+            !self.until(self.now + 2 * CALM_US, |world| world.fences.len() > before),
+            "violated SilenceAdapts: a master that had stalled before was replaced for a short stall"
+        );
     }
 
     pub(super) fn stall(&mut self, node: usize, us: u64) {

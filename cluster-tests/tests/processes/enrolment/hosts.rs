@@ -182,7 +182,11 @@ impl Hosts {
     ) -> Status {
         wait::until_ok_within(what, limit, || {
             let json = self.attempt(host, "packmaster status --json")?;
-            serde_json::from_str(&json).and_then(status_of_any_release).ok().filter(&holds).ok_or(json)
+            serde_json::from_str(&json)
+                .and_then(status_of_any_release)
+                .ok()
+                .filter(&holds)
+                .ok_or(json)
         })
     }
 
