@@ -59,8 +59,9 @@ impl fmt::Display for ProtocolVersionRange {
 pub enum VersionMismatch {
     /// The other side runs this version, which is before `OLDEST_PEER`.
     #[error(
-        "packmaster {0} is too old for packmaster {PROGRAM_VERSION}. Upgrade all nodes and proxies one release at a \
-         time, with {OLDEST_PEER} before {PROGRAM_VERSION}. Or stop all of them, and start them with {PROGRAM_VERSION}"
+        "packmaster {0} is too old for packmaster {PROGRAM_VERSION}. Upgrade all nodes, proxies and ctl one \
+         release at a time, with {OLDEST_PEER} before {PROGRAM_VERSION}. Or stop all of them, and start \
+         them with {PROGRAM_VERSION}"
     )]
     TooOld(String),
     /// The other side runs this version, with these protocols.

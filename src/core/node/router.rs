@@ -235,6 +235,9 @@ impl Core {
             Input::PeerOdd { peer, kind, what } => consensus::on_peer_oddity(peer, kind, &what, cx),
             Input::Certificate(report) => peers::on_certificate_report(report, cx),
             Input::Enrolment(report) => peers::on_enrolment_report(report, cx),
+            Input::ProxyRefused { name, version } => {
+                self.proxies.refused_for_version.on_refused(name, version, cx.now)
+            }
             Input::Newcomer { member, last_node } => members::on_newcomer(member, last_node, cx),
             Input::Moved { node, disk, peer, certified } => {
                 members::on_moved(node, disk, peer, certified, cx)

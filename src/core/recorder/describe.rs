@@ -112,6 +112,9 @@ pub fn describe_input(input: &Input) -> String {
         Input::PeerOdd { peer, kind, what } => format!("about node {peer} ({kind:?}): {what}"),
         Input::Certificate(_) => "the certificate was read".into(),
         Input::Enrolment(_) => "the CA was checked".into(),
+        Input::ProxyRefused { name, version } => {
+            format!("the proxy {name} of {version} is refused")
+        }
         Input::Newcomer { member, .. } => format!("{} asks to join", member.name),
         Input::Moved { node, peer, .. } => format!("node {node} reports from {peer}"),
         Input::MembersTold { members, .. } => format!("a peer knows {} members", members.len()),

@@ -35,6 +35,10 @@ impl TroubleReporter {
         if now.since_ms(since) < REPORT_TROUBLE_AFTER_MS {
             return None;
         }
-        Some(ProxyTrouble { name: self.proxy_name.clone(), cause: cause?.into() })
+        Some(ProxyTrouble {
+            name: self.proxy_name.clone(),
+            cause: cause?.into(),
+            ..Default::default()
+        })
     }
 }

@@ -159,9 +159,15 @@ fn long_run_a_node_a_proxy_and_a_ctl_of_release_0_8_are_refused() {
     hosts.refuses(0, &format!("'{}' status", old.display()), REFUSAL);
 
     third.stop();
-    proxy.stop();
-    let _rest = [hosts.start(2, JOIN), hosts.start(APP, JOIN)];
+    let _third = hosts.start(2, JOIN);
     hosts.wait_healthy(0, 3);
+    let advice = hosts.advice(0, "packmaster proxy reload");
+    hosts.refuses(0, "packmaster status --check", "the nodes refuse its version");
+    hosts.refuses(0, "packmaster ctl upgrade check", "runs 0.8.0");
+    hosts.type_in(APP, &advice);
+    hosts.wait_until(0, "no word of the proxy", |status| {
+        status.problems.iter().all(|problem| problem.code != "proxy_not_ready")
+    });
     writers.wait_for_commits();
     hosts.check(writers, 2, "--port=2972");
 }

@@ -83,12 +83,12 @@ fn check_upgrade(status: &Status, proxies: &[ProxyVersion], program: &str) -> Up
             status.command_level
         ));
     }
-    for ProxyVersion { name, version } in proxies.iter().filter(|_| !others.is_empty()) {
+    for ProxyVersion { name, version } in proxies {
         if let Some(version) = version.as_ref().filter(|version| skips_a_release(version, program))
         {
             obstacles.push(format!(
-                "The proxy {name} runs {version}, which is more than one release away from {program}. Give it the \
-                 version of the nodes first."
+                "The proxy {name} runs {version}, which is more than one release away from {program}. Upgrade it \
+                 first: install the release of the oldest node on its host, and run `packmaster proxy reload` there."
             ));
         }
     }

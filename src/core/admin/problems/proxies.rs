@@ -7,6 +7,7 @@ use packmaster_proto::control::proxy_trouble::Cause;
 use super::{Facts, Finding};
 use crate::admin::model::{Certainty, Verdict};
 use crate::next_step::run;
+use crate::versions::PROGRAM_VERSION;
 
 /// The names of the proxies that cannot serve, each with its cause. A proxy reports to all nodes, and is listed once.
 fn trouble_cause_by_proxy<'a>(facts: &Facts<'a>) -> BTreeMap<&'a str, Cause> {
@@ -28,6 +29,12 @@ pub(super) fn find_proxies_not_ready(facts: &Facts<'_>) -> Vec<Finding> {
             Cause::NoMajority => ": its master has no majority",
             Cause::NoData => ": it gets no data, although nodes answer its pings",
             Cause::OtherCause => "",
+            Cause::OtherVersion => {
+                let why = format!("after you have installed packmaster {PROGRAM_VERSION} there");
+                let advice = run("packmaster proxy reload", why).on(format!("the host of {name}"));
+                let text = format!("The proxy {name} cannot serve: the nodes refuse its version.");
+                return Some(Finding::new(text, advice).about(name));
+            }
             Cause::Silent | Cause::FormerVoters => return None,
         };
         let advice = if facts.claims.takes_commits == Certainty::Disproved {

@@ -78,6 +78,13 @@ pub(in crate::admin) fn proxy_versions(view: &ClusterView) -> Vec<ProxyVersion> 
         name: proxy.name.clone(),
         version: crate::admin::non_empty(&printable(&proxy.version)),
     }));
+    let troubles = view.fresh_beats().flat_map(|(_, beat)| &beat.report().troubled_proxies);
+    let refused = troubles.filter(|trouble| !trouble.version.is_empty());
+    let refused = BTreeSet::from_iter(refused.map(|proxy| (&proxy.name, &proxy.version)));
+    all.extend(refused.into_iter().map(|(name, version)| ProxyVersion {
+        name: name.clone(),
+        version: Some(printable(version)),
+    }));
     all.sort();
     all
 }

@@ -9,6 +9,7 @@ mod feed;
 mod follower;
 mod pieces;
 mod proof;
+mod refused;
 mod silent;
 mod voters;
 
@@ -60,6 +61,7 @@ pub struct ConnectedProxies {
     dead_proxy_detector: DeadProxyDetector,
     sightings: ProxySightings,
     refusal: voters::RefusalByProxy,
+    pub refused_for_version: refused::RefusedProxies,
     /// The proxies whose positions this process has seen to be in this node's history (`proof`).
     verified_proxies: BTreeSet<BootId>,
     /// The members that keep data, as they are reported to proxies.
@@ -86,6 +88,7 @@ struct ProxyConnection {
 
 impl ConnectedProxies {
     pub fn on_link_opened(&mut self, link: LinkId, peer_identity: String, cx: &Context) {
+        self.refused_for_version.on_accepted(&peer_identity);
         let opened = ProxyConnection {
             peer_identity,
             last_heard: cx.now,
@@ -322,15 +325,18 @@ impl ConnectedProxies {
         self.refusal
             .trouble()
             .into_iter()
-            .chain(troubles.map(|(name, cause)| ProxyTrouble { name, cause }))
+            .chain(troubles.map(|(name, cause)| ProxyTrouble { name, cause, ..Default::default() }))
             .take(TROUBLES_MAX)
             .collect()
     }
 
     /// The proxies that no node hears any more.
     pub fn silent_proxy_troubles(&self) -> impl Iterator<Item = ProxyTrouble> {
-        let trouble =
-            |name: &str| ProxyTrouble { name: name.to_owned(), cause: Cause::Silent.into() };
+        let trouble = |name: &str| ProxyTrouble {
+            name: name.to_owned(),
+            cause: Cause::Silent.into(),
+            ..Default::default()
+        };
         self.sightings.silent_proxy_names().take(TROUBLES_MAX).map(trouble)
     }
 

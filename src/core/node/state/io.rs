@@ -75,6 +75,13 @@ pub enum Input {
         /// The greatest id that a member ever had, as that node knows; 0 if it has no state of a cluster.
         last_node: u64,
     },
+    /// A proxy was refused for its version.
+    ProxyRefused {
+        /// Who it is, as a link would name it.
+        name: String,
+        /// Its version, fit for a message.
+        version: String,
+    },
     /// A process wants to connect as a member, and reports that this member has moved. Its connection was refused.
     Moved {
         /// The member that it claims to be.

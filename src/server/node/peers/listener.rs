@@ -258,6 +258,10 @@ async fn authenticate_and_dispatch(
     if let Ok(PeerKind::Admin) = admitted {
         tune_for_tool(frames.stream().tcp_stream()).map_err(FrameError::Io)?;
     }
+    if hello.proxy && versions::negotiate(&hello).is_err() {
+        let (name, version) = (proxy_name(&principal), versions::release_of(&hello));
+        port.to_core.put(Input::ProxyRefused { name, version });
+    }
     match admitted? {
         PeerKind::Newcomer(member) => {
             // The newcomer's ids are meaningful only if it belongs to this cluster.
@@ -327,6 +331,13 @@ fn check_hello_and_certificate(
     Ok(visitor)
 }
 
+fn proxy_name(principal: &Principal) -> String {
+    match principal {
+        Principal::Address(address) => address.to_string(),
+        certified => certified.asked_by(""),
+    }
+}
+
 fn not_a_member_message(name: &str) -> String {
     let command = format!("packmaster ctl member add {}", quoted(name));
     format!("{} is not a member of this cluster. To add it: {command}", printable(name))
@@ -380,10 +391,7 @@ async fn serve_proxy(
     version: String,
 ) -> Result<(), ProtocolError> {
     let certificate = frames.stream().peer_certificate();
-    let peer = match principal {
-        Principal::Address(address) => address.to_string(),
-        certified => certified.asked_by(""),
-    };
+    let peer = proxy_name(principal);
     tokio::select! {
         ended = port.proxies.relay_messages(frames, &peer, version) => {
             let why = ended.unwrap_or_else(|error| error.to_string());

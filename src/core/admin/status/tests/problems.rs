@@ -53,7 +53,8 @@ fn notice(view: &mut ClusterView, kind: OddityKind, age_ms: u64) {
 
 fn troubled_proxy(view: &mut ClusterView, cause: Cause) {
     for id in 1..=3 {
-        let trouble = ProxyTrouble { name: "web1".into(), cause: cause.into() };
+        let trouble =
+            ProxyTrouble { name: "web1".into(), cause: cause.into(), ..Default::default() };
         report(view, id).troubled_proxies = vec![trouble];
     }
 }

@@ -50,6 +50,10 @@ impl RefusalByProxy {
     }
 
     pub(super) fn trouble(&self) -> Option<ProxyTrouble> {
-        self.proxy_name.clone().map(|name| ProxyTrouble { name, cause: Cause::FormerVoters.into() })
+        self.proxy_name.clone().map(|name| ProxyTrouble {
+            name,
+            cause: Cause::FormerVoters.into(),
+            ..Default::default()
+        })
     }
 }
