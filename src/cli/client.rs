@@ -40,6 +40,7 @@ use serde::de::DeserializeOwned;
 
 use self::RequestFailure::{NotSent, Unanswered};
 use self::StatusRequestError::{Absent, Running};
+pub(crate) use self::greeting::version_mismatch_in;
 
 const STATUS_WITH_ALL_MEMBERS: admin::Status = admin::Status { with_configured_members: true };
 /// When one node has sent its status, the others have this much more time to send theirs.
@@ -393,6 +394,9 @@ impl Client {
         if let Some((node, why)) = race.first_refusal {
             suggest_sudo_if_local(&node);
             return Err(Failure::Refused(format!("{node}: {why}")));
+        }
+        if let Some(why) = race.first_other_version {
+            return Err(Failure::Refused(why));
         }
         let causes = troubles.join("; ");
         if has_met_silent_node {

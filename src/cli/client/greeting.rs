@@ -13,14 +13,17 @@ use std::time::{Duration, Instant};
 
 use packmaster_core::admin::render::shell;
 use packmaster_core::versions;
+use packmaster_core::versions::VersionMismatch;
 use packmaster_proto::control::{Hello, Lane};
 use packmaster_server::enrolment::findable;
+use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::security::{Credentials, Stream};
 use packmaster_server::sudo;
 use packmaster_server::system::lock;
 
-use self::GreetingError::{Failed, Starting, TurnedAway, Unreachable};
+use self::GreetingError::{Failed, OtherVersion, Starting, TurnedAway, Unreachable};
 use super::frame::{ConnectionError, receive, send};
+use super::process::Listener;
 use super::{Client, is_unix_socket, other_port, time_until};
 
 /// A node that does not accept and greet within this time is skipped: it may be suspended or cut off.
@@ -44,6 +47,9 @@ pub(crate) enum GreetingError {
     /// The node runs, but accepts no requests from this client.
     #[error("{0}")]
     TurnedAway(String),
+    /// The node runs a version that this program cannot talk to.
+    #[error("{0}")]
+    OtherVersion(String),
 }
 
 impl GreetingError {
@@ -65,6 +71,8 @@ pub(super) struct GreetingRace<'a> {
     deadline: Instant,
     /// The first node that has turned this client away, and why.
     pub(super) first_refusal: Option<(String, String)>,
+    /// The first node that runs a version which this program cannot talk to, and what to do.
+    pub(super) first_other_version: Option<String>,
     pub(super) has_met_starting_node: bool,
 }
 
@@ -82,6 +90,7 @@ impl<'a> GreetingRace<'a> {
             result_receiver,
             deadline,
             first_refusal: None,
+            first_other_version: None,
             has_met_starting_node: false,
         }
     }
@@ -126,6 +135,9 @@ impl<'a> GreetingRace<'a> {
                 Err(TurnedAway(why)) => {
                     self.first_refusal.get_or_insert((node, why));
                 }
+                Err(OtherVersion(why)) => {
+                    self.first_other_version.get_or_insert(format!("{node}: {why}"));
+                }
                 Err(error) => {
                     self.has_met_starting_node |= matches!(error, Starting(_));
                     troubles.push(format!("{node}: {error}"));
@@ -147,6 +159,7 @@ pub(crate) fn greet(
         return match exchange_hellos(&mut stream) {
             Ok(accepted) if accepted.refused.is_empty() => Ok((stream, accepted)),
             Ok(refused) => Err(GreetingError::from_refusal(&refused)),
+            Err(ConnectionError::Version(why)) => Err(OtherVersion(why.to_string())),
             Err(error) => Err(Failed(error.to_string())),
         };
     }
@@ -171,7 +184,7 @@ pub(crate) fn greet(
             Ok((refused, _)) => return Err(GreetingError::from_refusal(&refused)),
             // The node may have another address.
             Err(ConnectionError::TimedOut) => has_timed_out = true,
-            Err(ConnectionError::Version(why)) => return Err(Failed(why.to_string())),
+            Err(ConnectionError::Version(why)) => return Err(OtherVersion(why.to_string())),
             Err(why) => {
                 let why = other_port::explain_wrong_port(node, &address, other_port::PROBE_TIMEOUT)
                     .unwrap_or_else(|| why.to_string());
@@ -200,6 +213,15 @@ pub(super) fn connect_through_relay(
 /// The hello of the local node at this socket, even if the node refuses this user.
 pub(super) fn fetch_local_hello(socket: &str) -> Option<Hello> {
     exchange_hellos(&mut connect_local_socket(socket, LOCAL_TIMEOUT).ok()?).ok()
+}
+
+/// Why this program cannot talk to the node that runs in `home`, if its version is the cause.
+pub(crate) fn version_mismatch_in(home: &EnrolmentDirectory) -> Option<VersionMismatch> {
+    let socket = Listener::inside(home)?.address;
+    match exchange_hellos(&mut connect_local_socket(&socket, LOCAL_TIMEOUT).ok()?) {
+        Err(ConnectionError::Version(why)) => Some(why),
+        _ => None,
+    }
 }
 
 fn connect_tcp(address: &SocketAddr, patience: Duration) -> std::io::Result<TcpStream> {

@@ -127,7 +127,10 @@ pub struct RemoteSource {
 
 fn greeting_error(address: &str, error: client::GreetingError) -> SourceError {
     match error {
-        Unreachable(why) | Failed(why) | Starting(why) => {
+        Unreachable(why)
+        | Failed(why)
+        | Starting(why)
+        | client::GreetingError::OtherVersion(why) => {
             SourceError::Lost(format!("{address}: {why}"))
         }
         TurnedAway(why) => SourceError::Refused(format!("{address}: {why}")),

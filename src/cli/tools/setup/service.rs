@@ -34,8 +34,8 @@ pub use self::start_record::record_own_start;
 use self::text::SystemdUnitSpec;
 use super::{exit_code_advising_root, quoted_path};
 use crate::client::host::{Purpose, find_directory};
-use crate::client::process;
 use crate::client::units::{self, SystemdUnit};
+use crate::client::{process, version_mismatch_in};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -290,9 +290,23 @@ fn write_and_enable_unit(home: &EnrolmentDirectory, chooses_user: bool) -> Resul
     let unit = place::existing_or_new_unit(home)?;
     check_user_may_change_unit(&unit)?;
     moving::warn_if_original_has_unit(home);
-    environment::create_if_missing(&environment::environment_file_path(&unit))?;
+    refuse_restart_across_releases(&unit)?;
+    let variables = environment::environment_file_path(&unit);
+    environment::create_if_missing(&variables)?;
+    environment::check_systemd_reads_all(&variables)?;
     // A copy that root has made must not turn a service that moves into one of root.
     install_unit(unit, chooses_user || SystemdUnit::left_by(home).is_some())
+}
+
+/// The other nodes and the proxies would refuse the node after its restart, unless they are stopped too.
+fn refuse_restart_across_releases(unit: &SystemdUnit) -> Result<()> {
+    let Some(why) = version_mismatch_in(&unit.node_dir) else { return Ok(()) };
+    let stop = if unit.state().is_ok_and(|state| state.is_running) {
+        unit.systemctl_command_line("stop")
+    } else {
+        "press Ctrl-C in its terminal".to_owned()
+    };
+    bail!("{} keeps running, since {why}.\nTo stop it: {stop}", unit.node_dir.title())
 }
 
 /// Brings the text of a unit up to this release, without starting or enabling it.

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 use packmaster_server::archive::AwsVariables;
 use packmaster_server::{errln, text};
 
@@ -25,6 +25,31 @@ pub(super) fn environment_file_path(unit: &SystemdUnit) -> PathBuf {
 
 pub(super) fn create_if_missing(file: &Path) -> Result<()> {
     files::create_if_missing(file, NEW_FILE, 0o600)
+}
+
+/// systemd silently ignores a whole file for one value that is not UTF-8, and a line for anything before the name. A
+/// node would then start without its keys, or turn to Amazon for lack of `AWS_ENDPOINT`.
+pub(super) fn check_systemd_reads_all(file: &Path) -> Result<()> {
+    let bytes = match std::fs::read(file) {
+        Ok(bytes) => bytes,
+        Err(error) => bail!("cannot read {}: {error}", file.display()),
+    };
+    for (line, number) in bytes.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii).zip(1..) {
+        let name = str::from_utf8(line).map(|line| line.split_once('=').unzip().0);
+        let advice = match name {
+            _ if line.starts_with(b"#") || line.starts_with(b";") => continue,
+            Err(_) => "Save the file as UTF-8, without a byte order mark",
+            Ok(Some(name)) if name.contains("AWS_") && !name.starts_with("AWS_") => {
+                "Remove what precedes the name, such as `export` or a byte order mark"
+            }
+            Ok(_) => continue,
+        };
+        bail!(
+            "systemd cannot use line {number} of {}. {advice}, and repeat the command",
+            file.display()
+        );
+    }
+    Ok(())
 }
 
 /// The variables that the file sets. Empty if this user may not read it.
@@ -80,6 +105,22 @@ mod tests {
         create_if_missing(&file).and(create_if_missing(&link)).unwrap();
         assert_eq!(fs::read(&file).unwrap(), b"# caf\xe9\nA=b");
         assert!(link.is_symlink());
+    }
+
+    #[test]
+    fn what_systemd_would_ignore_is_refused_without_quoting_it() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let check = |bytes: &[u8]| {
+            fs::write(&file, bytes).unwrap();
+            check_systemd_reads_all(file.path()).map_err(|error| error.to_string())
+        };
+        assert_eq!(check(b"\xef\xbb\xbf# keys\r\n # caf\xe9\r\n AWS_A = b\r\n"), Ok(()));
+        let wrong: [&[u8]; 4] =
+            [b"\xef\xbb\xbfAWS_A=hidden", b"export AWS_A=hidden", b"A=hidden\xe9", b"\xff\xfe#\0"];
+        for bytes in wrong {
+            let why = check(bytes).unwrap_err();
+            assert!(why.contains("line 1 of") && !why.contains("hidden"), "{why}");
+        }
     }
 
     #[test]
