@@ -30,8 +30,8 @@ pub(crate) const RECOVER_FENCE_COMMAND_LEVEL: u32 = 1;
 pub(crate) const LOW_SPACE_LEVEL: u32 = 3;
 
 /// What to do about a node whose program is older than its data or its cluster. Messages add this after a full stop.
-pub(crate) const INSTALL_NEWER: &str = "Install the version that the other nodes run, and start this node again. On their \
-    hosts, `packmaster ctl upgrade check` shows it. No data is lost";
+pub(crate) const INSTALL_NEWER: &str = "Install the version that the other nodes run, and start this node again. \
+    On their hosts, `packmaster ctl upgrade check` shows it. No data is lost";
 
 /// The level that a program must know to apply the command.
 pub(super) fn required_command_level(kind: &Kind) -> u32 {

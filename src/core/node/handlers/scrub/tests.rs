@@ -138,7 +138,10 @@ fn damaged(nodes: u64) -> (Core, Vec<Action>) {
 fn a_node_with_peers_stops_if_its_file_is_damaged() {
     let (core, out) = damaged(3);
     assert!(core.cx.has_exited());
-    let told = |it: &Action| matches!(it, Action::Exit { reason, cause: ExitCause::Failed } if reason.contains("repairs"));
+    let told = |it: &Action| match it {
+        Action::Exit { reason, cause } => *cause == ExitCause::Failed && reason.contains("repairs"),
+        _ => false,
+    };
     assert!(out.iter().any(told));
 }
 
