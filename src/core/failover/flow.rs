@@ -185,7 +185,8 @@ impl StallDetector {
         self.unanswered_request_times = Some((self.clients_waiting_since(now).unwrap_or(now), now));
     }
 
-    pub fn on_master_answer(&mut self) {
+    /// The master has answered, or no client is left.
+    pub fn end_wait_of_clients(&mut self) {
         self.unanswered_request_times = None;
     }
 

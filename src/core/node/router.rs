@@ -673,7 +673,7 @@ impl Core {
     }
 
     fn route_master_reply(&mut self, from: NodeId, reply: ReplyEnvelope) {
-        self.cx.peers.stall_detector_mut().on_master_answer();
+        self.cx.peers.stall_detector_mut().end_wait_of_clients();
         if reply.boot != self.cx.setup.boot {
             self.proxies.forward_master_reply(from, reply, &mut self.cx);
         } else if copies::is_confirmation_id(reply.id) {

@@ -307,6 +307,11 @@ impl ConnectedProxies {
         heard.flat_map(|link| &link.following_proxy).map(FollowingProxy::report).collect()
     }
 
+    /// Whether a proxy that follows this node has a client.
+    pub fn have_clients(&self) -> bool {
+        self.links.values().flat_map(|link| &link.following_proxy).any(FollowingProxy::has_clients)
+    }
+
     /// Whether the proxy follows this node, or one that this node hears.
     pub fn is_connected_anywhere(&self, proxy: BootId, cx: &Context) -> bool {
         expiry::reported_proxies(&self.follower_reports(cx), cx).any(|report| report.id == proxy.0)

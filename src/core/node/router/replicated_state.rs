@@ -9,6 +9,10 @@ use crate::types::Epoch;
 
 impl Core {
     pub(super) fn poll_raft(&mut self) {
+        // A request outlives its client. Without a majority, the links would be probed for it without end.
+        if self.clients.session_count() == 0 && !self.proxies.have_clients() {
+            self.cx.peers.stall_detector_mut().end_wait_of_clients();
+        }
         consensus::poll_raft_clock(&mut self.cx);
         if self.cx.raft.driver().has_just_won() {
             // A fence that is proposed now shares the Raft log syncs of the new leader's first entry.

@@ -132,15 +132,12 @@ impl Context {
     /// Sends a request or a registration, which its origin repeats until it is answered. While no election can replace
     /// a lost master, that would have no end. So nothing goes to a master that has long been silent.
     pub(crate) fn send_unless_gone(&mut self, master: NodeId, request: Kind) {
-        if !self.is_gone(master) || mutant!(GoneMasterStillAsked) {
-            self.send(master, request);
-        }
-    }
-
-    pub(crate) fn is_gone(&self, master: NodeId) -> bool {
         let silent_ms =
             self.peers.health().peer(master).map(|peer| self.now.since_ms(peer.last_heard));
-        master != self.setup.id && silent_ms.is_some_and(|ms| ms >= MASTER_GONE_MS)
+        let is_gone = master != self.setup.id && silent_ms.is_some_and(|ms| ms >= MASTER_GONE_MS);
+        if !is_gone || mutant!(GoneMasterStillAsked) {
+            self.send(master, request);
+        }
     }
 
     pub fn send_master_reply(&mut self, to: NodeId, reply: ReplyEnvelope) {

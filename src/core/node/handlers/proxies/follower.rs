@@ -44,6 +44,10 @@ pub struct FollowingProxy {
 }
 
 impl FollowingProxy {
+    pub fn has_clients(&self) -> bool {
+        self.client_count > 0
+    }
+
     pub fn new(link: LinkId, incarnation: u64, name: String, follow: &Follow) -> FollowingProxy {
         let claim = ProxyClaimedPosition::from_follow_message(follow);
         FollowingProxy {

@@ -73,11 +73,8 @@ fn feed_stall_detector(own: &FlowReport, limits: StallTimeouts, cx: &mut Context
     let peers = if voter::may(Act::Vote, cx) { other_member_ids(cx) } else { Vec::new() };
     cx.peers.stall_detector.retain_peers(|id| peers.contains(&id));
     let reports = peers.iter().filter_map(|id| recent_heartbeat(*id, cx)?.flow.as_ref());
-    // No link explains why clients wait for a master that is gone, and that wait may have no end.
-    let is_master_gone = cx.control.master().is_some_and(|(master, _)| cx.is_gone(master));
-    let is_probing_needed = reports
-        .chain([own])
-        .any(|flow| (flow.clients_wait && !is_master_gone) || !flow.suspected.is_empty());
+    let is_probing_needed =
+        reports.chain([own]).any(|flow| flow.clients_wait || !flow.suspected.is_empty());
     for id in peers {
         let peer = cx.peers.health.peer(id).filter(|peer| now.since_ms(peer.last_heard) < heard_ms);
         let Some((beat, _)) = peer.and_then(|peer| peer.beat.as_ref()) else { continue };
