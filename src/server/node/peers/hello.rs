@@ -141,9 +141,19 @@ impl OwnIdentity {
 
     /// Checks the hello of an accepted connection, and returns who sent it.
     pub fn admit(&self, hello: &Hello, book: &AddressBook) -> Result<PeerKind, HelloError> {
+        match (versions::negotiate(hello), self.identify(hello, book)) {
+            // A newcomer is turned away anyway. Its admission then fails for its version, which `join` prints.
+            (Ok(_), kind) | (Err(VersionMismatch::TooOld(_)), kind @ Ok(PeerKind::Newcomer(_))) => {
+                kind
+            }
+            (Err(why), _) => Err(HelloError::Version(why)),
+        }
+    }
+
+    fn identify(&self, hello: &Hello, book: &AddressBook) -> Result<PeerKind, HelloError> {
         // A tool may leave the cluster's name empty, to accept any cluster.
         let tool = hello.node == 0;
-        self.check_version_and_cluster(hello, tool)?;
+        self.check_cluster(hello, tool)?;
         if tool {
             return Ok(if hello.proxy { PeerKind::Proxy } else { PeerKind::Admin });
         }
@@ -221,6 +231,10 @@ impl OwnIdentity {
         may_be_empty: bool,
     ) -> Result<(), HelloError> {
         versions::negotiate(hello).map_err(HelloError::Version)?;
+        self.check_cluster(hello, may_be_empty)
+    }
+
+    fn check_cluster(&self, hello: &Hello, may_be_empty: bool) -> Result<(), HelloError> {
         if hello.cluster != self.cluster && !(may_be_empty && hello.cluster.is_empty()) {
             let theirs: String = hello.cluster.chars().take(64).collect();
             return Err(HelloError::OtherCluster { theirs, ours: self.cluster.clone() });
