@@ -1,7 +1,6 @@
 //! A cluster that `serve` and `join` of an earlier release have made.
 
 use std::fs;
-use std::os::unix::fs::symlink;
 use std::path::Path;
 
 use cluster_tests::binary::{PREVIOUS, RELEASE_0_3, RELEASE_0_8, packmaster, release};
@@ -28,8 +27,11 @@ fn hosts_with(version: (&str, &str)) -> Option<Hosts> {
 
 /// Replaces the program on all hosts. Running processes keep theirs.
 fn install(hosts: &Hosts, program: &Path) {
-    symlink(program, hosts.bin.join("new")).unwrap();
-    fs::rename(hosts.bin.join("new"), hosts.bin.join("packmaster")).unwrap();
+    // With a symbolic link, a proxy would reload the file that it was started from.
+    let new = hosts.bin.join("new");
+    let _ = fs::remove_file(&new);
+    fs::hard_link(program, &new).or_else(|_| fs::copy(program, &new).map(drop)).unwrap();
+    fs::rename(new, hosts.bin.join("packmaster")).unwrap();
 }
 
 fn start_node(hosts: &mut Hosts, host: usize) -> Terminal {
@@ -180,7 +182,7 @@ fn long_run_a_host_with_release_0_8_joins_only_after_its_upgrade() {
     let _first = hosts.serve();
     let join = hosts.type_in(0, "packmaster invite");
     install(&hosts, &release(RELEASE_0_8).unwrap());
-    hosts.start(1, &join).wait_for_text("packmaster 0.8.0 is too old for packmaster");
+    hosts.start(1, &join).wait_for_text(&format!("packmaster 0.8.0, and a member runs {PRESENT}"));
     install(&hosts, &packmaster());
     hosts.wait_healthy(0, 1);
     hosts.start(1, &join).wait_for_text("as a voter, and is in sync");
