@@ -236,7 +236,7 @@ impl Core {
             Input::Certificate(report) => peers::on_certificate_report(report, cx),
             Input::Enrolment(report) => peers::on_enrolment_report(report, cx),
             Input::ProxyRefused { name, version } => {
-                self.proxies.refused_for_version.on_refused(name, version, cx.now)
+                self.proxies.on_proxy_refused(name, version, cx)
             }
             Input::Newcomer { member, last_node } => members::on_newcomer(member, last_node, cx),
             Input::Moved { node, disk, peer, certified } => {

@@ -61,7 +61,7 @@ pub struct ConnectedProxies {
     dead_proxy_detector: DeadProxyDetector,
     sightings: ProxySightings,
     refusal: voters::RefusalByProxy,
-    pub refused_for_version: refused::RefusedProxies,
+    refused_for_version: refused::RefusedProxies,
     /// The proxies whose positions this process has seen to be in this node's history (`proof`).
     verified_proxies: BTreeSet<BootId>,
     /// The members that keep data, as they are reported to proxies.
@@ -307,6 +307,10 @@ impl ConnectedProxies {
         heard.flat_map(|link| &link.following_proxy).map(FollowingProxy::report).collect()
     }
 
+    pub fn on_proxy_refused(&mut self, name: String, version: String, cx: &Context) {
+        self.refused_for_version.on_refused(name, version, cx.now);
+    }
+
     /// Whether a proxy that follows this node has a client.
     pub fn have_clients(&self) -> bool {
         self.links.values().flat_map(|link| &link.following_proxy).any(FollowingProxy::has_clients)
@@ -324,13 +328,14 @@ impl ConnectedProxies {
         names.take(REPORTED_FOREIGN_PROXIES_MAX).collect()
     }
 
-    /// The proxies that tell this node that they cannot serve.
-    pub fn reported_troubles(&self) -> Vec<ProxyTrouble> {
+    /// The proxies that tell this node that they cannot serve, and those that it refuses.
+    pub fn reported_troubles(&self, cx: &Context) -> Vec<ProxyTrouble> {
         let troubles = self.links.values().filter_map(|link| link.reported_trouble.clone());
         self.refusal
             .trouble()
             .into_iter()
             .chain(troubles.map(|(name, cause)| ProxyTrouble { name, cause, ..Default::default() }))
+            .chain(self.refused_for_version.troubles(cx.now))
             .take(TROUBLES_MAX)
             .collect()
     }

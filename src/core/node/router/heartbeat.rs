@@ -46,8 +46,7 @@ pub(super) fn node_report(core: &Core) -> Box<NodeReport> {
     report.clients = of_proxies.fold(core.clients.session_count() as u64, u64::saturating_add);
     report.lacking = core.heartbeat_sender.oldest_missing_report();
     report.stray_proxies = core.proxies.foreign_proxy_names(cx);
-    report.troubled_proxies = core.proxies.reported_troubles();
-    report.troubled_proxies.extend(core.proxies.refused_for_version.troubles(cx.now));
+    report.troubled_proxies = core.proxies.reported_troubles(cx);
     report.commit_latency = core.clients.commit_latency(cx);
     report.scrub = Some(core.scrub.status_report(cx));
     report.unrestored_from = cx.voter.unrepairable_offset().map_or(0, |offset| offset + 1);
