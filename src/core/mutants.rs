@@ -508,6 +508,7 @@ mutants! {
     HeartbeatUnclamped: "the numbers of a heartbeat are limited where it arrives", "packmaster 0.8.0";
     WholeHistoryRepeated: "a disk that is not admitted is told only the newest history", "packmaster 0.8.0";
     GoneMasterStillAsked: "a master that has long been silent gets no requests", "packmaster 0.8.0";
+    LeftClientsWait: "no link is probed for clients that have left", "packmaster 0.9.0";
     StopOutlivesDisk: "a member that runs on another disk is not shown as stopped", "packmaster 0.8.0";
     LaterMemberUnnamed: "a node that takes no part refers to a later member that has called it", "packmaster 0.9.0";
     // Packs that meet restarts and slow nodes.

@@ -102,6 +102,7 @@ pub fn story_for(mutant: Mutant) -> Option<Story> {
         M::HeartbeatUnclamped => extreme_numbers::extreme_numbers_in_heartbeats_overflow_nothing,
         M::WholeHistoryRepeated => new_disks::a_disk_that_waits_for_its_admission_costs_little,
         M::GoneMasterStillAsked => repeats::nothing_is_repeated_to_a_master_that_is_gone,
+        M::LeftClientsWait => repeats::no_link_is_probed_for_a_client_that_has_left,
         M::RestartForgetsGoal => lagging::a_restart_of_all_nodes_does_not_hide_a_lag,
         M::PiecesProveDisk => lagging::a_fast_link_does_not_hide_a_slow_disk,
         M::SmallGapNeedsNoTime => lagging::a_promote_waits_for_a_small_gap_on_a_slow_link,

@@ -10,7 +10,10 @@ use crate::types::Epoch;
 impl Core {
     pub(super) fn poll_raft(&mut self) {
         // A request outlives its client. Without a majority, the links would be probed for it without end.
-        if self.clients.session_count() == 0 && !self.proxies.have_clients() {
+        if self.clients.session_count() == 0
+            && !self.proxies.have_clients()
+            && !mutant!(LeftClientsWait)
+        {
             self.cx.peers.stall_detector_mut().end_wait_of_clients();
         }
         consensus::poll_raft_clock(&mut self.cx);

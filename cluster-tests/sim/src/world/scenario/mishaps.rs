@@ -87,6 +87,11 @@ impl Scenario {
         self.world.check_comes_to_rest(false);
     }
 
+    /// Like `require_rest`, for long enough to show work that comes back after a pause.
+    pub fn require_long_rest(&mut self) {
+        self.world.check_comes_to_rest(true);
+    }
+
     /// Asks the proxy to hand its sessions over to a new program, and does not wait. The handover may be given up.
     pub fn reload_proxy(&mut self) {
         self.world.put_proxy(0, Input::Hold(true));
