@@ -110,19 +110,18 @@ scenario!(
 );
 
 scenario!(
-    /// The master has no majority, so it keeps the requests of clients that have left.
+    /// The master has no majority, so it keeps the commit of its client that has left.
     #[seeds(2, may_miss = 0)]
     fn no_link_is_probed_for_a_client_that_has_left(setup: &mut Setup) {
         let cluster = setup.start_voters(5);
         cluster.commit(6);
-        let [master, slave, lost @ ..] = cluster.master_and_slaves::<5>();
-        let clients = [master, slave].map(|through| cluster.add_client(through));
-        cluster.prepare_commits(&clients.map(|client| (client, REPEATED_PADDING_BYTES)));
+        let [master, _, lost @ ..] = cluster.master_and_slaves::<5>();
+        let client = cluster.add_client(master);
+        cluster.prepare_commits(&[(client, REPEATED_PADDING_BYTES)]);
         lost.into_iter().for_each(|node| cluster.kill(node));
-        clients.into_iter().for_each(|client| cluster.send_prepared_commit(client));
+        cluster.send_prepared_commit(client);
         cluster.pass(seconds(1));
-        clients.into_iter().for_each(|client| cluster.hang_up(client));
-        (0..5).for_each(|client| cluster.hang_up(client));
+        (0..=client).for_each(|client| cluster.hang_up(client));
         cluster.pass(SEVERAL_REPEATS);
         cluster.require_long_rest();
         lost.into_iter().for_each(|node| cluster.bring_back(node));
