@@ -28,7 +28,6 @@ fn main() -> Result<(), Box<dyn Error>> {
         .boxed(".packmaster.control.Beat.report")
         .boxed(".packmaster.control.Beat.rot")
         .boxed(".packmaster.control.ArchiveReport.verification")
-        .boxed(".packmaster.control.EnrolmentReport.twin")
         .boxed(".packmaster.control.Process.container")
         .boxed(".packmaster.control.Process.memory")
         .boxed(".packmaster.proxy.Ping.oversized_commit")

@@ -15,8 +15,8 @@ const NO_ADVICE: [(&str, &str); 15] = [
     // sentences, and the first lines of formats
     ("versions.rs", "{0} is too old for packmaster {PROGRAM_VERSION}"),
     ("versions.rs", "{0} with {1} cannot talk to packmaster {PROGRAM_VERSION} with {PROTOCOLS}"),
-    ("import_mark.rs", "has imported a file into a data directory"),
-    ("creation_mark.rs", "has a database in this directory"),
+    ("init.rs", "{command} --config"),
+    ("database_mark.rs", "has a database in this directory"),
     (
         "replicate/serve.rs",
         "on that host does not know this request and is probably an older version",

@@ -121,7 +121,10 @@ def move_a_node_by_hand(host):
     step('a single node that is configured by hand')
     host.path('/etc/packmaster').mkdir(exist_ok=True)
     host.path('/etc/packmaster/packmaster.toml').write_text(BY_HAND)
-    must(host, 'echo PACKMASTER_NODE=n1 >/etc/packmaster/node.env; systemctl start packmaster')
+    must(host, 'echo PACKMASTER_NODE=n1 >/etc/packmaster/node.env')
+    assert shell(host, 'systemctl start packmaster')[0] != 0
+    log = wait_for('the advice', lambda: re.search('runs the node: (.*)', must(host, 'journalctl -u packmaster')))
+    must(host, f'systemctl stop packmaster; runuser -u packmaster -- {log[1]}; systemctl start packmaster')
     wait_until_healthy(host)
     move_by_the_guide(host, '')
     check_refusal(host, 'is not mounted')

@@ -129,7 +129,7 @@ class Site:
 
     def settled_status(self):
         code, printed = shell(self.host, 'packmaster status')
-        if re.search('no node could be reached|runs in another directory', printed):
+        if re.search('no node could be reached', printed):
             # A node that has joined in a terminal leaves no trace outside of its directory.
             code, printed = shell(self.host, f'cd {NEW}; packmaster status')
         if not advice_in(printed) and 'Healthy' not in printed:
@@ -224,7 +224,9 @@ def move_members_and_the_proxy(lan):
         must(db1, f"packmaster ctl member remove {name} --wait --force --reason 'the next row'")
     step('the proxy: mv')
     must(app, f'systemctl stop packmaster-proxy.socket packmaster-proxy; mv /var/lib/packmaster-proxy {NEW}')
-    must(app, advice_in(shell(app, 'packmaster status')[1]))
+    printed = shell(app, 'packmaster status')[1]
+    for _ in ['the service is refused', 'the answer', 'the start']:
+        printed = shell(app, advice_in(printed))[1]
     must(app, 'sync')
     app.power_off()
     app.boot()

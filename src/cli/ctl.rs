@@ -220,7 +220,7 @@ pub fn run(args: Args) -> ExitCode {
         Verb::WhatIf(args) => what_if::run(&client, &args),
         Verb::Record(args) => record::run(&client, &args),
         Verb::Support(args) => support::run(&client, &args, output),
-        Verb::Backup(args) => backup::run(&client, &args, output),
+        Verb::Backup(args) => backup::run(&client, &args, &options),
         Verb::At(args) => backup::serve_past_state(&client, &args),
         Verb::Undo(args) => undo::run(&client, &args, &options),
         Verb::Restore(args) => restore::run(&client, &args, &options),

@@ -3,11 +3,11 @@
 //! Each node, proxy and administrator has a directory (`home`). A node with the CA key (`issuer`) issues invitations,
 //! and all members keep them in their `ledger`; `names` says when a name is safe to give out. A `token` lets its holder
 //! `call` that node and `redeem` it. From then on its `renewal` fetches revocation lists and new certificates.
-//! `address` chooses addresses, `findable` lets commands find the nodes of their host, and `original` watches an
+//! `address` chooses addresses, `findable` lets commands find the nodes of their host, and `original` retires an
 //! imported file.
 //!
-//! `kind` says what a directory is, from its `records` and from the `markers` outside of it. `copy` keeps a copied
-//! directory apart from its original, and `twin` watches one that has run in its place, by their `commits`.
+//! `kind` says what a directory is, from its `records` and from the `markers` outside of it. `copy` keeps a
+//! directory at its recorded path, and `commits` compares it with its original.
 //!
 //! No token is stored, and nothing of this is in Raft, so it all works without a majority. The only private key that
 //! travels is the CA's, when an administrator has it copied or removes its last holder.
@@ -16,7 +16,7 @@ pub mod address;
 pub(crate) mod call;
 pub mod commits;
 pub mod copy;
-pub mod creation_mark;
+pub mod database_mark;
 pub mod findable;
 pub mod home;
 pub mod issuer;
@@ -32,7 +32,6 @@ pub mod renewal;
 #[cfg(test)]
 mod tests;
 pub mod token;
-pub mod twin;
 
 use std::io;
 use std::path::PathBuf;

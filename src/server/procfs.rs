@@ -62,11 +62,6 @@ pub(crate) fn unix_socket_table() -> Option<Vec<u8>> {
     fs::read("/proc/self/net/unix").ok()
 }
 
-/// The text of proc_locks(5).
-pub(crate) fn file_locks() -> Option<String> {
-    read_text("/proc/locks")
-}
-
 /// The UUID that the kernel has drawn at its boot.
 pub(crate) fn boot_id() -> Option<String> {
     read_text("/proc/sys/kernel/random/boot_id").map(|uuid| uuid.trim().to_owned())

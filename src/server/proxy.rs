@@ -125,6 +125,7 @@ pub fn run(args: Args) -> ExitCode {
     }
     let home = args.config.as_deref().and_then(EnrolmentDirectory::of_configuration);
     if let Some(Err(error)) = home.as_ref().map(join::check_may_start) {
+        crate::runtime::systemd::report_start_failure(&error);
         return print_error_and_fail("packmaster proxy", error);
     }
     let exit_with_stdin = args.exit_with_stdin;

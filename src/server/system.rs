@@ -10,6 +10,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::UNIX_EPOCH;
 
 use nix::unistd::User;
+use packmaster_core::admin::render::shell::quoted;
 use packmaster_core::storage::{DiskError, DiskVerb};
 
 /// The directory of `path`, which is `.` for a bare file name.
@@ -80,10 +81,16 @@ pub fn normalise_path(path: &Path) -> io::Result<PathBuf> {
     Ok(result)
 }
 
+/// The path as one word of a shell's command.
+pub fn quoted_path(path: &Path) -> String {
+    quoted(&path.to_string_lossy())
+}
+
+/// The limit of Linux, from path_resolution(7).
+pub(crate) const LINKS_MAX: usize = 40;
+
 /// The path without symbolic links. Unlike `canonicalize`, it need not exist, as on a disk that is not mounted.
 pub fn follow_links(path: &Path) -> PathBuf {
-    // The limit of Linux, from path_resolution(7).
-    const LINKS_MAX: usize = 40;
     let mut path = normalise_path(path).unwrap_or_else(|_| path.to_owned());
     for _ in 0..LINKS_MAX {
         let Some(link) = path.ancestors().filter(|it| it.is_symlink()).last() else { break };

@@ -12,6 +12,7 @@ mod mishaps;
 mod mount_points;
 mod moves;
 mod old_copy;
+mod old_file;
 mod operator;
 mod outgrown;
 mod oversight;
@@ -27,7 +28,6 @@ mod staging;
 mod stale_files;
 mod stock_writes;
 mod tokens;
-mod twins;
 mod upgrade;
 mod used_host;
 mod years;
@@ -68,7 +68,7 @@ fn the_five_lines_of_the_readme_survive_the_first_host() {
     let original = fs::read(hosts.path(0, "site.durus")).unwrap();
 
     let first = hosts.start(0, serve);
-    first.wait_for_text("The original no longer changes");
+    first.wait_for_text("a dead link takes its place");
     before.wait_for_commits();
     let direct = hosts.writers(0, "direct");
     let mut others = Vec::new();
@@ -104,7 +104,7 @@ fn the_five_lines_of_the_readme_survive_the_first_host() {
     drop(first);
     proxied.wait_for_commits();
     hosts.check(before, 1, "--port=2972");
-    assert!(original == fs::read(hosts.path(0, "site.durus")).unwrap());
+    assert!(original == fs::read(hosts.path(0, "site.durus.before-packmaster")).unwrap());
 
     hosts.net.heal();
     let _first = hosts.start(0, serve);

@@ -1,5 +1,5 @@
 //! Finds the node or proxy that a command means. `inventory` lists what the host has, `kinship` groups that into
-//! clusters, and `choice` has the rules, which `certain` narrows. `twins` advises on directories of one node. This
+//! clusters, and `choice` has the rules, which `certain` narrows. This
 //! file turns a choice into addresses, a directory, or an error.
 
 mod certain;
@@ -8,7 +8,6 @@ mod inventory;
 mod kinship;
 #[cfg(test)]
 mod tests;
-mod twins;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -18,17 +17,16 @@ use packmaster_core::admin::model::Status;
 use packmaster_core::admin::render::shell::{printable, quoted};
 use packmaster_server::enrolment::copy;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
-use packmaster_server::enrolment::kind::{DirectoryKind, End, Replacement, Standing};
+use packmaster_server::enrolment::kind::{DirectoryKind, End, Replacement};
 use packmaster_server::enrolment::markers::original_behind_link;
 use packmaster_server::enrolment::records::Records;
 use packmaster_server::runtime::systemd::StatusKind::{self, CannotStart, Running};
 use packmaster_server::system::is_same_file;
 
-pub(crate) use self::certain::{addresses_without_guess, refuse_other_database_here};
+pub(crate) use self::certain::{addresses_without_guess, is_guessed, refuse_other_database_here};
 use self::choice::Choice::{DefaultPorts, Found, Nothing, Several};
 pub(crate) use self::choice::{Choice, Purpose, choose};
 pub(crate) use self::inventory::{Distance, Entry, inventory, processes_and_services};
-pub(crate) use self::twins::{describe_stopped, record_newer_twin};
 use super::units::SystemdUnit;
 use super::{Client, process};
 
@@ -133,14 +131,16 @@ pub(crate) fn choose_directory(all: &[Entry], purpose: Purpose) -> Result<Enrolm
 
 /// A line for each entry, which begins with the arguments that `name` it.
 pub(crate) fn list(entries: &[Entry], name: impl Fn(&Entry) -> Option<String>) -> String {
-    let line = |entry| name(entry).map_or(String::new(), |name| name + "  # ") + &describe(entry);
+    let summary = |entry| describe(entry).lines().next().unwrap_or_default().to_owned();
+    let line =
+        |entry| name(entry).map_or_else(|| describe(entry), |name| name + "  # " + &summary(entry));
     entries.iter().map(|entry| format!("\n  {}", printable(&line(entry)))).collect()
 }
 
 /// A sentence about the state of an entry, with the command that helps.
 pub(crate) fn describe(entry: &Entry) -> String {
     if let Some(original) = &entry.marked_original {
-        return copied_marker_notice(original);
+        return copy::copied_marker_notice(original);
     }
     let Some(home) = &entry.home else { return "a process runs in an unknown directory".into() };
     let (title, path) = (printable(&home.title()), quoted(&home.path().to_string_lossy()));
@@ -149,12 +149,10 @@ pub(crate) fn describe(entry: &Entry) -> String {
     if let Some(warning) = last_copy_warning(home) {
         return warning;
     }
-    let standing = match DirectoryKind::of(home) {
-        DirectoryKind::Enrolled(standing) => standing,
+    match DirectoryKind::of(home) {
+        DirectoryKind::Enrolled(_) => {}
         // Only root can look into the directory of a service.
-        DirectoryKind::CannotTell(_) if unit.is_some() && home.check_access().is_err() => {
-            Standing::Settled
-        }
+        DirectoryKind::CannotTell(_) if unit.is_some() && home.check_access().is_err() => {}
         DirectoryKind::CannotTell(why) => {
             return home.check_access().err().map_or(why, |why| why.to_string());
         }
@@ -183,43 +181,33 @@ pub(crate) fn describe(entry: &Entry) -> String {
         DirectoryKind::CertificateOnly => {
             return format!("{path} has only the certificate of {title}: repeat its `join`");
         }
-    };
-    // The files of a move are still visible at the place to which they were copied.
+    }
     if let Some(former) = Records::read(home).former_place.filter(|_| !is_running) {
-        match DirectoryKind::of(&former) {
-            DirectoryKind::Unmounted(disk) => return disk.notice(former.path()),
+        // The files of a move are still visible at the place to which they were copied.
+        return match DirectoryKind::of(&former) {
+            DirectoryKind::Unmounted(disk) => disk.notice(former.path()),
             DirectoryKind::Ended(
                 end @ End::Replaced(Replacement { is_mounted_on_path: true, .. }),
-            ) => {
-                return end.notice(&former);
-            }
-            _ => {}
-        }
+            ) => end.notice(&former),
+            _ => copy::displaced_notice(home, &former),
+        };
     }
-    if let Some(original) = originals_of(home).first() {
+    if let Some(original) = copy::original_of_running(home) {
         let state = if is_running { "runs" } else { "does not run" };
-        return format!("{}, and {state}", copy::notice(home, original));
+        return format!("{}, and {state}", copy::notice(home, &original));
     }
     let reason = unit.as_ref().and_then(|unit| Some(printable(&unit.state().ok()?.status_text)));
     let reason = reason.filter(|text| StatusKind::of(text) != Running).unwrap_or_default();
-    let start = start_command(home);
-    match &entry.replacement {
-        Some(copy) => format!(
-            "{path} was replaced by its copy, and must not be started. The database is in {}",
-            quoted(&copy.path().to_string_lossy())
-        ),
-        _ if is_running && entry.is_node() && entry.socket.is_none() && reason.is_empty() => {
-            format!(
-                "{title} runs in {path}, but does not answer yet. If it is starting, repeat this command"
-            )
-        }
-        _ if is_running => format!("{title} runs in {path}. {reason}"),
-        _ if standing == Standing::Displaced && unit.is_none() => format!(
-            "{title} does not run. {path} was moved or copied, and has not run in this place. Only if the node has no \
-             newer directory: {start}"
-        ),
-        _ if StatusKind::of(&reason) == CannotStart => format!("The service of {title} {reason}"),
-        _ => format!("{title} does not run. To start it: {start}"),
+    if is_running && entry.is_node() && entry.socket.is_none() && reason.is_empty() {
+        format!(
+            "{title} runs in {path}, but does not answer yet. If it is starting, repeat this command"
+        )
+    } else if is_running {
+        format!("{title} runs in {path}. {reason}")
+    } else if StatusKind::of(&reason) == CannotStart {
+        format!("The service of {title} {reason}")
+    } else {
+        format!("{title} does not run. To start it: {}", start_command(home))
     }
 }
 
@@ -244,24 +232,7 @@ pub(crate) fn start_command(home: &EnrolmentDirectory) -> String {
     }
 }
 
-pub(crate) fn directories_in_use() -> Vec<EnrolmentDirectory> {
-    processes_and_services().into_iter().filter_map(|entry| entry.home).collect()
-}
-
-/// The directories of this host of which this one is a copy.
-pub(crate) fn originals_of(home: &EnrolmentDirectory) -> Vec<EnrolmentDirectory> {
-    copy::originals_of(home, &directories_in_use())
-}
-
 pub(crate) fn refuse_copied_link(path: &Path) -> Result<()> {
     let Some(original) = original_behind_link(path) else { return Ok(()) };
-    bail!("{} is only a link: {}", path.display(), copied_marker_notice(&original))
-}
-
-pub(crate) fn copied_marker_notice(original: &Path) -> String {
-    format!(
-        "this place was copied from a site whose database is in {}, and that directory was not copied. {}",
-        quoted(&original.to_string_lossy()),
-        copy::staging_advice(original)
-    )
+    bail!("{} is only a link: {}", path.display(), copy::copied_marker_notice(&original))
 }

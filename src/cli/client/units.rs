@@ -9,9 +9,9 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use packmaster_core::admin::render::shell::quoted;
 use packmaster_core::admin::status::authority::CONFIG_FILE_NAME;
-use packmaster_server::enrolment::copy;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::enrolment::kind::DirectoryKind;
+use packmaster_server::enrolment::records::Records;
 use packmaster_server::sudo;
 use packmaster_server::system::{Account, follow_links, user_name};
 use rustix::process::geteuid;
@@ -80,20 +80,14 @@ impl SystemdUnit {
         SystemdUnit::candidates_for(home).find(|unit| unit.node_dir.is_same(home))
     }
 
-    /// The unit that still names a place which this directory has left. A copy that awaits an answer has none.
+    /// The unit that still names the place from which this directory has moved.
     pub fn left_by(home: &EnrolmentDirectory) -> Option<SystemdUnit> {
+        let place = Records::read(home).moved_from().filter(|place| !place.is_same(home))?;
+        let unit = SystemdUnit::candidates_for(home).find(|unit| unit.node_dir.is_same(&place))?;
         let description = format!(" {}\nRequiresMountsFor=", home.title());
-        SystemdUnit::candidates_for(home).find(|unit| {
-            let place = &unit.node_dir;
-            let is_of_node = || {
-                if place.has_metadata() {
-                    place.is_copy_of(home)
-                } else {
-                    unit.has_text(&description)
-                }
-            };
-            copy::has_left(home, place) && is_of_node() && process::find_pid_using(place).is_none()
-        })
+        let is_of_node =
+            if place.has_metadata() { place.is_copy_of(home) } else { unit.has_text(&description) };
+        (is_of_node && process::find_pid_using(&place).is_none()).then_some(unit)
     }
 
     /// The installed units, and those of the user who owns this directory.

@@ -8,6 +8,7 @@ use packmaster_server::config::{
     HTTP_PORT, OutputFormat, PEER_PORT, addresses_in, host_and_port, peer_addresses, with_port,
 };
 use packmaster_server::enrolment::home::EnrolmentDirectory;
+use packmaster_server::enrolment::records::Records;
 use packmaster_server::enrolment::renewal::renew_if_due;
 use packmaster_server::own_command::partition_arguments;
 use packmaster_server::security::{PemFilePaths, TlsOption};
@@ -57,6 +58,13 @@ impl Options {
         self.build_client()
     }
 
+    /// Whether nothing says that the database of this `client` is the one that is meant.
+    pub fn has_guessed(&self, client: &Client) -> bool {
+        self.data.is_none()
+            && self.has_no_node_address()
+            && client.nodes().first().is_none_or(|it| host::is_guessed(it))
+    }
+
     pub fn is_named_only_by_variable(&self) -> bool {
         !self.has_no_node_address() && partition_arguments(&NAMING_OPTIONS).0.is_empty()
     }
@@ -89,7 +97,8 @@ impl Options {
                 // Without a certificate, nothing would show that another database has taken the node's port. The
                 // addresses in a copy may be those of its original.
                 Some(home)
-                    if self.tls.directory().is_none() || !host::originals_of(&home).is_empty() =>
+                    if self.tls.directory().is_none()
+                        || Records::read(&home).recorded_original().is_some() =>
                 {
                     return host::cluster_addresses(&[home.path().to_owned()]);
                 }

@@ -3,11 +3,11 @@
 //! `packmaster node`, or start a service.
 
 mod addresses;
-mod empty;
 mod imported;
 pub mod join;
 pub mod leave;
 mod leftovers;
+mod ports;
 mod restore;
 pub mod serve;
 pub mod service;
@@ -18,16 +18,17 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, Result};
-use packmaster_core::admin::render::shell::quoted;
 use packmaster_core::storage::task::CURRENT;
 use packmaster_server::config::RawConfig;
 use packmaster_server::disk::posix::{DirLock, PosixDisk};
 use packmaster_server::enrolment::copy;
+use packmaster_server::enrolment::database_mark::DatabaseMark;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::enrolment::kind::{DirectoryKind, End, Replacement};
-use packmaster_server::enrolment::records::Records;
+use packmaster_server::enrolment::original;
 use packmaster_server::node::listen_check::{ListenCheck, check_new_addresses};
 use packmaster_server::root;
+use packmaster_server::system::quoted_path;
 
 use super::exit_code_of;
 use crate::client::units::SystemdUnit;
@@ -38,10 +39,6 @@ fn exit_code_advising_root(command: &str, result: Result<()>) -> ExitCode {
     let code = exit_code_of(command, result);
     packmaster_server::sudo::suggest_root_in_hint();
     code
-}
-
-fn quoted_path(path: &Path) -> String {
-    quoted(&path.to_string_lossy())
 }
 
 fn has_database(directory: &Path) -> bool {
@@ -101,13 +98,10 @@ fn claim_to_start(home: &EnrolmentDirectory, as_service: bool) -> Result<Option<
     }
 }
 
-/// Prepares a directory that may have been moved or copied.
+/// Refuses what the node or proxy would refuse at its start, before anything is changed for it.
 fn settle(home: &EnrolmentDirectory) -> Result<()> {
-    let may_be_copy = Records::read(home).has_come_from_elsewhere();
-    let in_use = if may_be_copy { host::directories_in_use() } else { Vec::new() };
-    copy::settle(home, &in_use)?;
-    host::record_newer_twin(home);
-    Ok(())
+    copy::settle(home)?;
+    Ok(original::refuse_if_replaced(home)?)
 }
 
 /// Refuses a start that would harm this directory's service or owner, or a directory unfit for a service. Changes
@@ -140,7 +134,7 @@ fn check_service_conflicts(home: &EnrolmentDirectory, as_service: bool) -> Resul
 fn refuse_unusable_directory(home: &EnrolmentDirectory) -> Result<()> {
     let kind = DirectoryKind::of(home);
     let Err(why) = kind.refuse_if_unusable(home) else { return Ok(()) };
-    let move_away = imported::move_directory_command(home);
+    let move_away = DatabaseMark::set_aside_command(home);
     match kind {
         DirectoryKind::Ended(End::Left) => anyhow::bail!(
             "{why}. To use packmaster again, give that file to `packmaster serve --file`. If it has the old file's \

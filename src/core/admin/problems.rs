@@ -23,7 +23,7 @@ mod peers;
 mod proxies;
 pub(super) mod space;
 
-pub use copies::{DIRECTORY_COPIED_CODE, ORIGINAL_MISSING_CODE};
+pub use copies::DIRECTORY_COPIED_CODE;
 use serde::{Deserialize, Serialize};
 
 use self::Severity::{Critical, Info, Warning};
@@ -63,7 +63,6 @@ pub const PROBLEM_KINDS: &[ProblemKind] = &[
     problem_kind("files_missing", Warning, data::find_unrecreatable_files),
     problem_kind("pack_result_differs", Warning, data::find_differing_pack_results),
     problem_kind("original_file_used", Warning, data::find_imported_file_still_used),
-    problem_kind("newer_directory", Warning, copies::find_newer_directories),
     problem_kind(DIRECTORY_COPIED_CODE, Warning, copies::find_copied_directories),
     problem_kind("archive_failing", Warning, archive::find_archive_error),
     problem_kind("archive_damaged", Warning, archive::find_archive_damage),
@@ -106,9 +105,7 @@ pub const PROBLEM_KINDS: &[ProblemKind] = &[
     problem_kind("commits_slow", Info, load::find_slow_commits),
     problem_kind("turn_awaited", Info, load::find_awaited_turns),
     problem_kind("many_conflicts", Info, load::find_many_conflicts),
-    problem_kind("import_doubtful", Info, data::find_suspicious_import),
-    problem_kind("original_file_doubtful", Info, copies::find_doubtful_locks),
-    problem_kind(ORIGINAL_MISSING_CODE, Info, copies::find_missing_originals),
+    problem_kind("original_file_in_place", Info, copies::find_unretired_files),
     problem_kind("history_shortened", Info, space::find_short_history),
     problem_kind("needed_file_released", Info, space::find_removed_needed_files),
     problem_kind("restore_states_deleted", Info, data::find_lost_pre_restore_files),

@@ -27,8 +27,8 @@ Example, instead of `durus -s --file /srv/site.durus --port 2972`:
   packmaster config single --file /srv/site.durus --port 2972 >packmaster.toml
   packmaster node --config packmaster.toml
 
-The first start copies the file into --data. The original is never changed. A marker file next to it, FILE.imported-*,
-keeps the node from copying it again if --data is missing later.";
+The first start copies the file into --data. The original is never changed. Marker files next to it and next to the
+configuration keep the node from starting over if --data is missing later.";
 
 #[derive(Debug, clap::Args)]
 pub struct SingleNodeArgs {

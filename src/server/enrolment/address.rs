@@ -15,7 +15,7 @@ pub const PEER_PORT_OFFSET: u16 = 1000;
 pub const HTTP_PLUS: u16 = 2000;
 /// The client ports that a node tries. A proxy that cannot have the usual port tries `PROXY_PORTS`.
 pub const NODE_PORTS: Range<u16> = DURUS_PORT..2990;
-pub(crate) const PROXY_PORTS: Range<u16> = 2990..2999;
+pub const PROXY_PORTS: Range<u16> = 2990..2999;
 
 /// The address at which other hosts most likely reach this one: that of the default route, or else of the first
 /// interface.

@@ -30,7 +30,7 @@ use crate::disk::posix::PosixDisk;
 use crate::security::issuing::{self, CertificateFields, TrustBundle};
 use crate::security::{Identity, PemFilePaths, Role, SecurityError};
 use crate::sudo;
-use crate::system::{is_same_file, normalise_path, with_suffix};
+use crate::system::{follow_links, is_same_file, normalise_path, with_suffix};
 
 const TLS_DIRECTORY_NAME: &str = "tls";
 const METADATA_FILE_NAME: &str = "enrolment.json";
@@ -58,6 +58,10 @@ pub struct EnrolmentMetadata {
     /// True for a node that `serve` has created, until its first invitation.
     pub is_private: bool,
     pub original: Option<ImportedFileStamp>,
+    /// The path of `original` is known to have had no database since the import.
+    pub is_file_retired: bool,
+    /// No option has named the port for clients, so `serve` keeps it without `--port`.
+    pub has_chosen_port: bool,
     /// The value of `serve --gcbytes`, kept until it is a setting of the cluster.
     pub pack_bytes: Option<u64>,
     /// The settings that `serve --restore` has taken from the archive, kept until they are settings of this cluster.
@@ -98,9 +102,18 @@ impl EnrolmentDirectory {
         &self.0
     }
 
+    /// The path without links, which a deployment may switch or delete. Records have this one.
+    pub fn real_path(&self) -> PathBuf {
+        follow_links(&self.0)
+    }
+
+    pub fn resolved(&self) -> EnrolmentDirectory {
+        EnrolmentDirectory(self.real_path())
+    }
+
     /// Whether both are the same directory, even if one of the paths leads through a link or a mount.
     pub fn is_same(&self, other: &EnrolmentDirectory) -> bool {
-        self.0 == other.0 || is_same_file(&self.0, &other.0)
+        self.real_path() == other.real_path() || is_same_file(&self.0, &other.0)
     }
 
     pub fn tls(&self) -> PathBuf {
@@ -149,12 +162,6 @@ impl EnrolmentDirectory {
 
     pub(crate) fn mark_removed(&self) -> Result<()> {
         replace_file(&records::removal_path(self), records::REMOVED_TEXT, 0o644)
-    }
-
-    /// Keeps this directory from starting, also with release 0.6.0.
-    pub(crate) fn mark_replaced_by(&self, copy: &EnrolmentDirectory) -> Result<()> {
-        let text = format!("{}{}\n", records::REPLACED_TEXT, copy.0.display());
-        replace_file(&records::removal_path(self), &text, 0o644)
     }
 
     /// The copy that has replaced this directory.
@@ -229,7 +236,7 @@ impl EnrolmentDirectory {
     }
 
     pub fn raw_tls(&self) -> RawTls {
-        let PemFilePaths { ca, cert, key } = self.files();
+        let PemFilePaths { ca, cert, key } = self.resolved().files();
         RawTls { mode: None, ca: Some(ca), cert: Some(cert), key: Some(key) }
     }
 

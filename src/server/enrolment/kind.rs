@@ -1,9 +1,8 @@
 //! Says what a directory is. `classify` is the only function that decides that, and each command matches its result
-//! without a wildcard. `copy` and `twin` relate two directories to each other.
+//! without a wildcard. `copy` relates two directories to each other.
 
+use crate::system::quoted_path;
 use std::path::Path;
-
-use packmaster_core::admin::render::shell::quoted;
 
 use super::home::EnrolmentDirectory;
 use super::mount_mark::{self, MissingDisk};
@@ -48,9 +47,9 @@ pub struct Replacement {
 pub enum Standing {
     #[default]
     Settled,
-    /// The directory was moved or copied, and has not run in this place.
+    /// The directory was moved or copied, and does not start without an answer.
     Displaced,
-    /// It has started as a copy, and no administrator has said what it is.
+    /// An earlier release has started it as a copy, and no administrator has said what it is.
     Copy,
 }
 
@@ -103,8 +102,7 @@ impl DirectoryKind {
 impl End {
     /// Why nothing starts in `home`, and what to do.
     pub fn notice(&self, home: &EnrolmentDirectory) -> String {
-        let shown = |path: &Path| quoted(&path.to_string_lossy());
-        let directory = shown(home.path());
+        let directory = quoted_path(home.path());
         match self {
             End::Left => format!(
                 "`packmaster leave` has written the data of {directory} into a file for stock Durus, which may have \
@@ -118,13 +116,13 @@ impl End {
             End::Replaced(Replacement { copy, is_mounted_on_path: false }) => format!(
                 "{directory} was replaced by its copy, so it does not start. Its data is out of date. The database is \
                  in {}",
-                shown(copy.path())
+                quoted_path(copy.path())
             ),
             End::Replaced(Replacement { copy, is_mounted_on_path: true }) => format!(
                 "{directory} was replaced by its copy on another disk, so it does not start. Mount that disk on {}. \
                  Only if the node has never run on that disk, or if you give up its commits there: rm {}",
-                shown(copy.path()),
-                shown(&removal_path(home))
+                quoted_path(copy.path()),
+                quoted_path(&removal_path(home))
             ),
         }
     }

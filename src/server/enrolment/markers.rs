@@ -1,7 +1,7 @@
 //! Reads and writes the marker files, which lie outside of a data directory and so outlast its disk.
 //!
 //! A marker is named after its neighbour, its kind, and a hash of the data directory's path. Its text has that absolute
-//! path, and `cp -a` copies it unchanged, so [`Marker::meaning`] finds out which directory is meant.
+//! path, and means no other one.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -12,18 +12,18 @@ use std::path::{Path, PathBuf};
 use packmaster_core::storage::{DiskError, whole};
 
 use super::home::EnrolmentDirectory;
-use super::records::Records;
 use crate::disk::posix::PosixDisk;
 use crate::system::{is_same_file, normalise_path, parent, with_suffix};
 
 const HASH_HEX_DIGITS: usize = 8;
 const DATA_KEY: &str = "data: ";
+pub(super) const FILE_KEY: &str = "import: ";
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum MarkerKind {
-    /// A file was imported into the directory (`import_mark`).
+    /// A file was imported into the directory (`database_mark`).
     Imported,
-    /// The directory has a database that was not imported from a file outside of it (`creation_mark`).
+    /// The directory has a database that was not imported from a file outside of it.
     Created,
     /// The directory is on a disk of its own (`mount_mark`).
     Mounted,
@@ -59,20 +59,6 @@ pub struct Marker {
     text: Vec<u8>,
 }
 
-pub enum Marked {
-    /// The database of the marker's place is in this directory, or should be.
-    Own(PathBuf),
-    /// The marker was copied without this directory, which belongs to the place that it was copied from.
-    OfOriginal(PathBuf),
-}
-
-impl Marked {
-    pub fn directory(&self) -> &Path {
-        let (Marked::Own(data) | Marked::OfOriginal(data)) = self;
-        data
-    }
-}
-
 impl Marker {
     pub(crate) fn read(path: PathBuf) -> Option<Marker> {
         let name = path.file_name()?.as_bytes();
@@ -104,71 +90,35 @@ impl Marker {
         self.lines().any(|line| line == wanted.as_bytes())
     }
 
-    /// The path that the imported file had when this marker was written.
-    pub(crate) fn imported_file(&self) -> Option<PathBuf> {
-        self.field("import: ")
+    /// The path that the node's file had when this marker was written.
+    pub fn file(&self) -> Option<PathBuf> {
+        self.field(FILE_KEY)
     }
 
-    pub fn meaning(&self) -> Marked {
-        let Marker { path: marker, data, .. } = self;
-        let here = parent(marker);
-        let served = || Some(EnrolmentDirectory::new(data).ok()?.metadata().ok()?.original?.path);
-        let file = self.imported_file().or_else(served);
-        let written_in = Vec::from_iter(file.as_deref().into_iter().chain([&**data]).map(parent));
-        if written_in.iter().any(|place| is_same_file(place, here)) {
-            return Marked::Own(data.to_owned());
-        }
-        let source = written_in
-            .iter()
-            .find(|place| place.join(marker.file_name().unwrap_or_default()).exists());
-        let has_come_along = |path: &PathBuf| {
-            let former = || Records::read(&EnrolmentDirectory::new(path).ok()?).former_place;
-            path.exists()
-                && (file.is_some()
-                    || source.is_some()
-                    || has_exited_next_to(path, data)
-                    || former().is_some_and(|former| former.path() == data))
-        };
-        let carried =
-            data.strip_prefix(source.unwrap_or(&written_in[0])).ok().map(|below| here.join(below));
-        match (carried.filter(has_come_along), source) {
-            (Some(link), Some(_)) if is_same_file(&link, data) => {
-                Marked::OfOriginal(data.to_owned())
-            }
-            (Some(carried), _) => Marked::Own(carried),
-            (None, Some(_)) => Marked::OfOriginal(data.to_owned()),
-            (None, None) => Marked::Own(data.to_owned()),
-        }
+    /// Whether the marker was copied with a site. Its directory then belongs to the site that still has this marker.
+    pub fn is_copied(&self) -> bool {
+        let served =
+            || Some(EnrolmentDirectory::new(&self.data).ok()?.metadata().ok()?.original?.path);
+        let name = self.path.file_name().unwrap_or_default();
+        let sources = self.file().or_else(served).into_iter().chain([self.data.clone()]);
+        let mut sources =
+            sources.map(|path| path.with_file_name(name)).filter(|source| source.exists());
+        sources.next().is_some_and(|source| !is_same_file(parent(&source), parent(&self.path)))
     }
 }
 
-/// Whether `directory` had the path `former` when its node exited. The marker of an exit is written only next to the
-/// directory, and named after it.
-fn has_exited_next_to(directory: &Path, former: &Path) -> bool {
-    directory.file_name() == former.file_name()
-        && markers_in(parent(directory))
-            .any(|marker| marker.kind == MarkerKind::Exited && marker.data == former)
-}
-
-pub(crate) fn markers_in(directory: &Path) -> impl Iterator<Item = Marker> + use<> {
+/// The markers of imports and of new databases.
+pub fn database_markers_in(directory: &Path) -> impl Iterator<Item = Marker> + use<> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    entries.filter_map(|entry| Marker::read(entry.path()))
-}
-
-/// What the markers of imports and of new databases in this directory mean.
-pub fn marked_in(directory: &Path) -> Vec<Marked> {
-    let markers = markers_in(directory)
-        .filter(|marker| matches!(marker.kind, MarkerKind::Imported | MarkerKind::Created));
-    markers.map(|marker| marker.meaning()).collect()
+    let markers = entries.filter_map(|entry| Marker::read(entry.path()));
+    markers.filter(|marker| matches!(marker.kind, MarkerKind::Imported | MarkerKind::Created))
 }
 
 /// The original's data directory, if `path` is a link to it that was copied with a site.
 pub fn original_behind_link(path: &Path) -> Option<PathBuf> {
     let path = normalise_path(path).ok().filter(|path| path.is_symlink())?;
-    marked_in(parent(&path)).into_iter().find_map(|marked| match marked {
-        Marked::OfOriginal(data) if is_same_file(&path, &data) => Some(data),
-        _ => None,
-    })
+    let is_of_link = |marker: &Marker| is_same_file(&path, &marker.data) && marker.is_copied();
+    Some(database_markers_in(parent(&path)).find(is_of_link)?.data)
 }
 
 /// A line of a marker's text.
@@ -192,15 +142,4 @@ pub(crate) fn write(path: &Path, text: &[u8]) -> Result<(), DiskError> {
 /// No place outside the data directory can take a marker.
 #[derive(Debug, thiserror::Error)]
 #[error("no marker file can be written outside {}", .0.display())]
-pub struct NoPlaceForMarker(PathBuf);
-
-/// Writes the marker of `data` at the first of `paths` that takes it, unless one of them has it.
-pub(crate) fn write_once(
-    paths: &[PathBuf],
-    text: &[u8],
-    data: &Path,
-) -> Result<(), NoPlaceForMarker> {
-    let is_written = paths.iter().any(|path| fs::read(path).is_ok_and(|present| present == text))
-        || paths.iter().any(|path| write(path, text).is_ok());
-    if is_written { Ok(()) } else { Err(NoPlaceForMarker(data.to_owned())) }
-}
+pub struct NoPlaceForMarker(pub(super) PathBuf);

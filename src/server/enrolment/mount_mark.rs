@@ -79,7 +79,11 @@ pub fn mark_disk(
     paths.retain(|path| !follow_links(parent(path)).starts_with(mount_point));
     let text =
         [MARKER_TEXT.into(), markers::line(MOUNT_KEY, mount_point), markers::data_line(data)];
-    markers::write_once(&paths, &text.concat(), data)
+    let text = text.concat();
+    let is_written =
+        paths.iter().any(|path| std::fs::read(path).is_ok_and(|present| present == text))
+            || paths.iter().any(|path| markers::write(path, &text).is_ok());
+    if is_written { Ok(()) } else { Err(NoPlaceForMarker(data.to_owned())) }
 }
 
 /// For a directory whose database has ended. A marker that cannot be removed only makes a later start ask.

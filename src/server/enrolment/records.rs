@@ -8,13 +8,12 @@
 //! removed                the node was removed from its cluster, or its copy has replaced it
 //! new-database           the next start makes the directory a database of its own
 //! tls/copy.json          where the directory came from, and what an administrator has said that it is
-//! tls/stand-in.json      the twin that has run in its place
+//! ../.NAME.removed-*     in place of `removed`, for a directory that was missing or read-only
 //! ```
 //!
 //! `markers` reads the records that lie outside of a directory.
 
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use packmaster_core::datadir::identity;
@@ -23,8 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use super::home::EnrolmentDirectory;
 use super::kind::{End, Replacement};
-use crate::config::{HostSystemFiles, file};
-use crate::system::with_suffix;
+use crate::config::file;
 
 pub(super) const REMOVED_TEXT: &str =
     "This node was removed from its cluster, and does not start while this file exists.\n";
@@ -47,19 +45,11 @@ pub enum Answer {
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct CopyRecord {
-    /// Where this directory was copied from, the earliest place first. An answer empties the list.
+    /// The originals of a copy that a release before 0.10.0 has started without an answer, the earliest first.
     pub originals: Vec<PathBuf>,
     pub answer: Option<Answer>,
-    /// The host's name and the directory's inode at the time of the answer.
-    pub answered_at: Option<(String, u64)>,
-    /// The places from which this node has moved away, or whose directories it has replaced.
+    /// The last of these is the place from which the directory has moved here. Its service may have to follow.
     pub left_places: Vec<PathBuf>,
-}
-
-/// A twin that has run in place of a directory. It may be gone.
-pub struct StandIn {
-    pub directory: EnrolmentDirectory,
-    pub record: PathBuf,
 }
 
 /// All that one directory says about itself. A record that cannot be read is absent here, and sets `unreadable`.
@@ -73,15 +63,12 @@ pub struct Records {
     pub(super) has_left: bool,
     /// What the file `removed` says, unless that is outdated.
     pub(super) removal: Option<End>,
-    /// The files of its replacement were copied back over the directory. `rsync -a` leaves the file `removed`.
-    pub(super) has_outdated_removal: bool,
     pub(super) copy: CopyRecord,
     pub is_new_database_ordered: bool,
-    /// Where the node or proxy has last run, if that was another directory.
+    /// Where the node or proxy has last run.
+    pub(super) place: Option<EnrolmentDirectory>,
+    /// The same, if that was another directory.
     pub former_place: Option<EnrolmentDirectory>,
-    /// The answer that was given for this very directory, and not for one at the same path of another host.
-    pub answer: Option<Answer>,
-    pub stand_in: Option<StandIn>,
 }
 
 pub(super) fn removal_path(home: &EnrolmentDirectory) -> PathBuf {
@@ -96,13 +83,31 @@ pub(super) fn copy_record_path(home: &EnrolmentDirectory) -> PathBuf {
     home.tls().join("copy.json")
 }
 
-/// The record is in the directory, or beside it if its disk is read-only or full.
-pub(super) fn stand_in_paths(home: &EnrolmentDirectory) -> [PathBuf; 2] {
-    [home.tls().join("stand-in.json"), with_suffix(home.path(), ".stand-in.json")]
+/// The marker that keeps the node or proxy of `home` from starting at `place`. Its name has a hash of the key, so it
+/// does not concern a later database at that path.
+pub(super) fn outer_removal_path(
+    place: &EnrolmentDirectory,
+    home: &EnrolmentDirectory,
+) -> Option<PathBuf> {
+    let (path, hash) = (place.real_path(), crc32c::crc32c(&std::fs::read(home.files().key).ok()?));
+    Some(path.with_file_name(format!(".{}.removed-{hash:08x}", path.file_name()?.display())))
 }
 
-pub(super) fn host_and_inode(home: &EnrolmentDirectory) -> Option<(String, u64)> {
-    Some((HostSystemFiles::name(), home.path().metadata().ok()?.ino()))
+/// What the file `removed`, or the marker in its place, says.
+fn read_end(path: &Path) -> End {
+    let text = std::fs::read_to_string(path).unwrap_or_default();
+    let named_after =
+        |start: &str| EnrolmentDirectory::new(text.strip_circumfix(start, '\n')?.as_ref()).ok();
+    match (named_after(REPLACED_TEXT), named_after(MOUNTED_OVER_TEXT)) {
+        (Some(copy), _) => End::Replaced(Replacement { copy, is_mounted_on_path: false }),
+        (None, Some(copy)) => End::Replaced(Replacement { copy, is_mounted_on_path: true }),
+        (None, None) => End::Removed,
+    }
+}
+
+/// What has become of the node or proxy of `home` at `place`, whether or not a directory is there.
+pub fn end_beside(place: &EnrolmentDirectory, home: &EnrolmentDirectory) -> Option<End> {
+    Some(read_end(&outer_removal_path(place, home).filter(|path| path.is_file())?))
 }
 
 impl Records {
@@ -131,21 +136,24 @@ impl Records {
     }
 
     pub(super) fn originals(&self) -> Vec<EnrolmentDirectory> {
-        directories(&self.copy.originals)
+        self.copy.originals.iter().flat_map(|path| EnrolmentDirectory::new(path)).collect()
     }
 
-    pub(super) fn left_places(&self) -> Vec<EnrolmentDirectory> {
-        directories(&self.copy.left_places)
+    /// The directory about which an answer is missing.
+    pub fn recorded_original(&self) -> Option<EnrolmentDirectory> {
+        self.former_place.clone().or_else(|| self.originals().pop())
     }
 
-    /// The places from which the directory may have been copied.
-    pub(super) fn earlier_places(&self) -> Vec<EnrolmentDirectory> {
-        self.originals().into_iter().chain(self.former_place.clone()).collect()
+    /// The last answer, unless another one is missing.
+    pub fn answer(&self) -> Option<Answer> {
+        self.copy.answer.filter(|_| self.recorded_original().is_none())
     }
 
-    /// Whether the directory has moved or was copied, and so may have an original to replace.
-    pub fn has_come_from_elsewhere(&self) -> bool {
-        !self.earlier_places().is_empty() || !self.copy.left_places.is_empty()
+    pub fn moved_from(&self) -> Option<EnrolmentDirectory> {
+        EnrolmentDirectory::new(
+            self.copy.left_places.last().filter(|_| self.recorded_original().is_none())?,
+        )
+        .ok()
     }
 
     fn read_enrolment(&mut self, home: &EnrolmentDirectory) {
@@ -154,38 +162,20 @@ impl Records {
         self.is_new_database_ordered = self.exists(&new_database_order_path(home));
         self.copy = self.json(&copy_record_path(home)).unwrap_or_default();
         if self.has_configuration && self.keep(&home.configuration(), check_readable).is_some() {
-            self.former_place = place_of_certificate(home).filter(|place| !place.is_same(home));
+            self.place = place_of_certificate(home);
+            self.former_place = self.place.clone().filter(|place| !place.is_same(home));
         }
-        let is_own = self.former_place.is_none() && self.copy.answered_at == host_and_inode(home);
-        self.answer = self.copy.answer.filter(|_| is_own);
-        // A twin may have written the record as another user, and that must not stop the node.
-        self.stand_in = stand_in_paths(home).into_iter().find_map(|record| {
-            let path: PathBuf = Records::default().json(&record)?;
-            let directory =
-                EnrolmentDirectory::new(&path).ok().filter(|twin| !twin.is_same(home))?;
-            Some(StandIn { directory, record })
-        });
     }
 
     fn read_removal(&mut self, home: &EnrolmentDirectory) {
         let path = removal_path(home);
-        if !self.exists(&path) {
-            return;
-        }
-        let text = std::fs::read_to_string(&path).unwrap_or_default();
-        let named_after =
-            |start: &str| EnrolmentDirectory::new(text.strip_circumfix(start, '\n')?.as_ref()).ok();
-        let end = match (named_after(REPLACED_TEXT), named_after(MOUNTED_OVER_TEXT)) {
-            (Some(copy), _) => {
-                self.has_outdated_removal = self.former_place.as_ref().is_some_and(|former| {
-                    former.is_same(&copy) || self.left_places().iter().any(|it| it.is_same(home))
-                });
-                End::Replaced(Replacement { copy, is_mounted_on_path: false })
-            }
-            (None, Some(copy)) => End::Replaced(Replacement { copy, is_mounted_on_path: true }),
-            (None, None) => End::Removed,
-        };
-        self.removal = (!self.has_outdated_removal).then_some(end);
+        let inside = self.exists(&path).then(|| read_end(&path));
+        let end = inside.or_else(|| end_beside(home, home).filter(|_| self.former_place.is_none()));
+        // The files of its replacement were copied back over the directory, which leaves `removed`, or are mounted here.
+        let source = self.former_place.as_ref().unwrap_or(home);
+        self.removal = end.filter(|end| {
+            !matches!(end, End::Replaced(Replacement { copy, is_mounted_on_path: false }) if copy.is_same(source))
+        });
     }
 
     fn exists(&mut self, path: &Path) -> bool {
@@ -211,10 +201,6 @@ impl Records {
 
 fn check_readable(path: &Path) -> io::Result<()> {
     Ok(rustix::fs::access(path, rustix::fs::Access::READ_OK)?)
-}
-
-fn directories(paths: &[PathBuf]) -> Vec<EnrolmentDirectory> {
-    paths.iter().flat_map(|path| EnrolmentDirectory::new(path)).collect()
 }
 
 fn place_of_certificate(home: &EnrolmentDirectory) -> Option<EnrolmentDirectory> {

@@ -29,19 +29,6 @@ pub(crate) enum BindError {
     Unix { key: &'static str, name: String, source: UnixError },
 }
 
-impl BindError {
-    /// The address, if another process listens there.
-    pub(crate) fn taken_address(&self) -> Option<&str> {
-        match self {
-            BindError::Socket { name, source, .. } if source.kind() == ErrorKind::AddrInUse => {
-                Some(name)
-            }
-            BindError::Unix { name, source: UnixError::InUse, .. } => Some(name),
-            _ => None,
-        }
-    }
-}
-
 /// The end of an error message: what to do.
 fn bind_error_advice(name: &str, error: &io::Error) -> String {
     let port = host_and_port(name).map_or(0, |(_, port)| port);

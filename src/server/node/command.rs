@@ -28,7 +28,9 @@ use super::admin::archiver;
 use super::admin::enrolment::{EnrolmentService, ask_for_admission, run_background};
 use super::admin::restore::RestoreHandler;
 use super::clients::limits::{self, LimitHitCounters};
-use super::datadir::admission::{StartPlace, check_kind, refuse_if_directory_is_missing};
+use super::datadir::admission::{
+    StartPlace, check_kind, refuse_if_directory_is_missing, retire_imported_file,
+};
 use super::datadir::identity::{self, IdentityError};
 use super::datadir::last_commit::LastCommitMark;
 use super::datadir::prepare::{PrepareError, PreparedDataDirectory};
@@ -44,9 +46,8 @@ use super::starting::StartupServer;
 use crate::config::{Config, ConfigError, HostConfigProblem, HostSystemFiles, Tls};
 use crate::enrolment::home::EnrolmentDirectory;
 use crate::enrolment::issuer::Issuer;
-use crate::enrolment::original::explain_bind_error;
 use crate::enrolment::records::Records;
-use crate::enrolment::{EnrolmentError, copy};
+use crate::enrolment::{EnrolmentError, copy, original};
 use crate::errln;
 use crate::net::activation::{ActivationError, SystemdListener};
 use crate::net::admission::IpAllowlistFilter;
@@ -126,10 +127,10 @@ pub(super) enum NodeError {
     Serve(#[from] ServeError),
 }
 
-pub fn run(args: Args) -> ExitCode {
+pub fn run(mut args: Args) -> ExitCode {
     // Once an upgrade has replaced the executable, the kernel no longer reports its path.
     let program = std::env::current_exe().unwrap_or_else(|_| "packmaster".into());
-    let (passed, logging, config) = match load_config_and_start_log(&args) {
+    let (passed, logging, config, place) = match load_config_and_start_log(&mut args) {
         Ok(all) => all,
         Err(NodeError::Ended(notice)) => return report_end(&notice),
         Err(error) => {
@@ -147,13 +148,7 @@ pub fn run(args: Args) -> ExitCode {
     let has_log_file = config.log.file.is_some();
     let has_passed = !passed.is_empty();
     let home = EnrolmentDirectory::from_node_config(&config);
-    let explain = |error| match error {
-        NodeError::Serve(ServeError::Bind(error)) => {
-            NodeError::Host(explain_bind_error(&config, &error))
-        }
-        other => other,
-    };
-    match run_node(config.clone(), process, passed, &args, &logging).map_err(explain) {
+    match run_node(config.clone(), &place, process, passed, &args, &logging) {
         Ok(exit) if exit.again => {
             drop(logging);
             re_exec_process(&program, has_passed)
@@ -188,34 +183,35 @@ fn report_end(notice: &str) -> ExitCode {
 }
 
 fn load_config_and_start_log(
-    args: &Args,
-) -> Result<(Vec<SystemdListener>, Logging, Config), NodeError> {
+    args: &mut Args,
+) -> Result<(Vec<SystemdListener>, Logging, Config, StartPlace), NodeError> {
     let refuse_end = |notice: Option<String>| notice.map(NodeError::Ended).map_or(Ok(()), Err);
     refuse_if_directory_is_missing(&args.config)?;
     if let Some(home) = EnrolmentDirectory::of_configuration(&args.config) {
         root::refuse_in_directory_of_user(home.path())?;
         refuse_end(check_kind(&home, None)?)?;
-        copy::settle(&home, &[])?;
-        if let Some(original) = copy::original_of_running(&home) {
-            errln!(
-                "warning: {}, so it writes no archive and serves no proxies.\n{}",
-                copy::notice(&home, &original),
-                copy::answer_commands(&home)
-            );
-        } else if let Some(gone) = copy::missing_originals(&home).first() {
-            errln!(
-                "note: {}, which is gone. So this node has its archive and its proxies.",
-                copy::notice(&home, gone)
-            );
-        }
+        copy::settle(&home)?;
+        original::refuse_if_replaced(&home)?;
     }
-    let config = Config::load(&args.config, &args.overrides)?;
+    let mut config = Config::load(&args.config, &args.overrides)?;
     root::refuse_in_directory_of_user(&config.data)?;
-    refuse_end(StartPlace::new(&config, &args.config)?.check()?)?;
+    let place = StartPlace::new(&config, &args.config)?;
+    refuse_end(place.check(Some(&super::init::command_line(
+        "cluster init",
+        &args.config,
+        &args.overrides,
+    )))?)?;
+    // A deployment may switch or delete its links while the node runs.
+    if let Some(home) = EnrolmentDirectory::of_configuration(&args.config) {
+        args.config = home.resolved().configuration();
+    }
+    if let Some(real) = config.data.canonicalize().ok().filter(|real| real != place.home.path()) {
+        config.data = real;
+    }
     let passed = activation::take_systemd_listeners()?;
     let has_console = EnrolmentDirectory::from_node_config(&config).is_some();
     let logging = telemetry::log::start_with_console(&config.log, &config.me().name, has_console)?;
-    Ok((passed, logging, config))
+    Ok((passed, logging, config, place))
 }
 
 /// Replaces this process by a new one of `program`, with the same arguments and process id. Returns only if that is not
@@ -267,6 +263,7 @@ struct StateAcrossRestarts {
 
 fn run_node(
     mut config: Config,
+    place: &StartPlace,
     process: control::Process,
     mut passed: Vec<SystemdListener>,
     args: &Args,
@@ -297,7 +294,7 @@ fn run_node(
     let can_stay = passed.is_empty();
     loop {
         let passed = std::mem::take(&mut passed);
-        let exit = run_core(config.clone(), &args.config, &process, passed, &mut lasting, logging)?;
+        let exit = run_core(config.clone(), place, &process, passed, &mut lasting, logging)?;
         if !can_stay || lasting.reusable_directory_and_file.is_none() {
             // A task that hangs must not keep the process alive.
             lasting.runtime.shutdown_background();
@@ -347,14 +344,13 @@ impl StateAcrossRestarts {
 /// Runs one core from its start to its end.
 fn run_core(
     mut config: Config,
-    config_file: &Path,
+    place: &StartPlace,
     process: &control::Process,
     passed: Vec<SystemdListener>,
     lasting: &mut StateAcrossRestarts,
     logging: &Logging,
 ) -> Result<NodeExitOutcome, NodeError> {
     let log = &logging.log;
-    let place = StartPlace::new(&config, config_file)?;
     log_start_and_renew_certificate(&config, log)?;
     let host = check_host(&config, log)?;
     let (guard, certificate) = load_transport_security(&config.tls)?;
@@ -384,6 +380,13 @@ fn run_core(
     let handlers = AdminHandlers { enrolment, salvage: salvage.clone(), telemetry };
     let (pages, _stop_handlers) = handlers.into_start_callback(&config, &prepared, to_core, log);
     let home = EnrolmentDirectory::from_node_config(&config);
+    let (own_home, own_log) = (home.clone(), log.clone());
+    // The pages are made when all ports are bound, and before the first client is accepted.
+    let pages: Pages = Box::new(move |gateway| {
+        own_home.iter().for_each(|home| retire_imported_file(home, &own_log));
+        pages(gateway)
+    });
+    let data = config.data.clone();
     let parts = NodeResources {
         config: Arc::new(config),
         limits,
@@ -407,7 +410,7 @@ fn run_core(
     let exit = serve(parts, &mut recorded_core, inlet, &lasting.runtime)?;
     save_exit_files(&exit, &mut recorded_core, tables, &*prepared.disk, log);
     // After a failure of the disk, the end of the file may not be on it.
-    if exit.is_durable || place.is_displaced() {
+    if exit.is_durable || crate::bound_fs::check(&data).is_err() {
         last_commit.write(&prepared);
     }
     let has_order = salvage.has_stored_decision()

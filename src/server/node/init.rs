@@ -1,6 +1,6 @@
 //! `packmaster cluster init`: forms a new cluster of one node, which the others join (`join`).
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Result, bail, ensure};
@@ -8,6 +8,7 @@ use packmaster_core::admin::render::shell::{printable, quoted};
 use slog::{Discard, Logger, o};
 
 use super::command::{FormationRule, begin, load_transport_security};
+use super::datadir::admission::StartPlace;
 use super::datadir::{identity, prepare};
 use super::peers::join;
 use super::server::runtime;
@@ -23,7 +24,7 @@ use crate::telemetry;
 pub enum Verb {
     /// Create a cluster with this node as its only member; run it once, as the user that runs the node
     #[command(
-        after_help = "The configuration must have `join`. The command sets up the empty data directory, imports \
+        after_help = "The configuration must have `join`, or list only this node. The command sets up the empty data directory, imports \
         the file in `import` if there\nis one, and exits.\nThen start this node and the others, and add each of the \
         others with `packmaster ctl member add NODE`.\nExample: packmaster cluster init --config \
         /etc/packmaster/packmaster.toml"
@@ -41,22 +42,33 @@ pub enum Verb {
 /// Exit status: 0 if the cluster was formed, otherwise 1.
 pub fn run(Verb::Init { config, overrides }: Verb) -> ExitCode {
     let loaded = Config::load(&config, &overrides).map_err(anyhow::Error::from);
-    match loaded.and_then(|loaded| create_one_node_cluster(&loaded)) {
-        Ok(()) => {
-            let sets: String =
-                overrides.iter().map(|setting| format!(" --set {}", quoted(setting))).collect();
-            outln!(
-                "The cluster is created. Start its first node, with systemd or with: packmaster node --config \
-                 {}{sets}\nThen start the other nodes. `packmaster ctl status` shows the command that adds each node.",
-                quoted(&config.to_string_lossy())
-            );
+    match loaded.and_then(|loaded| {
+        create_one_node_cluster(&loaded, &config).map(|()| loaded.join.is_some())
+    }) {
+        Ok(has_join) => {
+            let start = command_line("node", &config, &overrides);
+            outln!("The cluster is created. Start its first node, with systemd or with: {start}");
+            if has_join {
+                outln!(
+                    "Then start the other nodes. `packmaster ctl status` shows the command that adds each node."
+                );
+            }
             ExitCode::SUCCESS
         }
         Err(error) => print_error_and_fail("packmaster", error),
     }
 }
 
-/// Imports the file of a single node now. A service could not: its sandbox forbids writing the marker beside the file.
+pub(super) fn command_line(command: &str, config: &Path, overrides: &[String]) -> String {
+    let sets = overrides.iter().map(|setting| format!(" --set {}", quoted(setting)));
+    format!(
+        "packmaster {command} --config {}{}",
+        quoted(&config.to_string_lossy()),
+        String::from_iter(sets)
+    )
+}
+
+/// Imports the file of a single node now. The user of a service may not be allowed to read it.
 pub fn import_database_file(config: &Config) -> Result<()> {
     let log = Log { level: slog::Level::Warning, file: None, otlp: None, ..config.log.clone() };
     let logging = telemetry::start(&log, &config.me().name)?;
@@ -64,10 +76,10 @@ pub fn import_database_file(config: &Config) -> Result<()> {
     Ok(())
 }
 
-fn create_one_node_cluster(config: &Config) -> Result<()> {
+fn create_one_node_cluster(config: &Config, file: &Path) -> Result<()> {
     root::refuse_in_directory_of_user(&config.data)?;
     ensure!(
-        config.join.is_some(),
+        config.join.is_some() || config.members.len() == 1,
         "this configuration has a list of members, so the cluster is created as soon as all of them run: start them \
          with `packmaster node`"
     );
@@ -80,6 +92,10 @@ fn create_one_node_cluster(config: &Config) -> Result<()> {
         "{} belongs to a cluster already: start the node with `packmaster node`",
         config.data.display()
     );
+    let place = StartPlace::new(config, file)?;
+    if let Some(end) = place.check(None)? {
+        bail!(end);
+    }
     let (guard, _) = load_transport_security(&config.tls)?;
     if let Some(member) = runtime()?.block_on(join::find_running_member(config, &guard))? {
         bail!(
@@ -92,5 +108,6 @@ fn create_one_node_cluster(config: &Config) -> Result<()> {
     let log = Logger::root(Discard, o!());
     let formation = (FormationRule::Now, identity::new_uuid()?);
     begin(config, &Default::default(), formation, None, &|| (), Clock::start(), &log)?;
+    place.leave_markers(&log);
     Ok(())
 }

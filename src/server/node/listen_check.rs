@@ -1,7 +1,6 @@
 //! Tries the addresses of a configuration before `serve` or `join` saves it, so that a mistyped one is not kept.
 
 use crate::config::{Config, DurusAddress};
-use crate::enrolment::original::explain_bind_error;
 use crate::net::bind::{self, BindError};
 
 /// How much of a node's start can be tried in this process.
@@ -30,7 +29,7 @@ pub fn check_new_addresses(
             (ListenCheck::HostOnly, _) => Ok(()),
         };
         // The message has its cause already, which the chain of errors would repeat.
-        result.map_err(|error| anyhow::anyhow!(explain_bind_error(new, &error)))?;
+        result.map_err(|error| anyhow::anyhow!("{error}"))?;
     }
     Ok(())
 }

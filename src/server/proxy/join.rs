@@ -9,6 +9,7 @@ use toml::{Table, Value};
 use crate::config::{DURUS_PORT, DurusAddress, PEER_PORT, RawProxy, file, split_list};
 use crate::enrolment::address::{LOOPBACK, PROXY_PORTS, first_free_port, format_host_port};
 use crate::enrolment::home::EnrolmentDirectory;
+use crate::enrolment::kind::DirectoryKind;
 use crate::enrolment::redeem::{has_redeemed, redeem};
 use crate::enrolment::token::role_name;
 use crate::enrolment::{EnrolmentError, copy, refuse};
@@ -42,7 +43,8 @@ pub fn join(
 
 pub(super) fn check_may_start(home: &EnrolmentDirectory) -> Result<(), EnrolmentError> {
     root::refuse_in_directory_of_user(home.path()).or_else(|why| refuse(why.to_string()))?;
-    copy::refuse_copied_proxy(home)
+    DirectoryKind::of(home).refuse_if_unusable(home)?;
+    copy::settle(home)
 }
 
 /// Gets the certificate if the token is new, writes the configuration, and prints where clients connect.
@@ -78,7 +80,7 @@ fn write_configuration(
         text.parse().or_else(|why| refuse(format!("{}: {why}", path.display())))?;
     let saved = table.clone();
     let note = home.metadata()?;
-    let members_file = home.path().join("members");
+    let members_file = home.real_path().join("members");
     table.insert("members_file".into(), members_file.to_string_lossy().as_ref().into());
     let tls = Value::try_from(home.raw_tls()).or_else(|why| refuse(why.to_string()))?;
     table.insert("tls".into(), tls);

@@ -65,8 +65,8 @@ fn a_file_inside_the_data_directory_has_its_marker_outside() {
 
     // A backup may take the place of the lost database.
     hosts.type_in(0, &set("volume/site.durus", "'backup'"));
-    let node = start(&mut hosts, 0, line);
-    assert!(node.text().contains("warning: an earlier database"), "{}", node.text());
+    hosts.type_in(0, after(&hosts.refuses(0, line, "mount its disk"), "of that database: "));
+    let _node = start(&mut hosts, 0, line);
     assert_eq!(hosts.type_in(0, &get("2972")), "backup");
 }
 
@@ -76,32 +76,13 @@ fn a_file_in_a_read_only_place_has_its_marker_beside_the_data_directory() {
     let Some(nobody) = as_nobody(&hosts) else { return };
     hosts.type_in(0, &format!("{}; chmod 644 site.durus", set("site.durus", "'stale'")));
     let line = format!("{nobody} serve --file site.durus --data open/n1");
-    let node = start(&mut hosts, 0, &line);
-    assert!(!node.text().contains("OLD data"), "{}", node.text());
-    node.stop();
+    start(&mut hosts, 0, &line).stop();
     hosts.type_in(0, "rm -r open/n1; mv site.durus unmounted");
     hosts.refuses(0, &line, START_OVER);
     hosts.type_in(0, "mv unmounted site.durus");
-    let printed = hosts.refuses(0, &line, "lacks all commits since");
-    hosts.type_in(0, after(&printed, "on purpose: "));
+    let printed = hosts.refuses(0, &line, "lacks all commits");
+    hosts.type_in(0, after(&printed, "of that database: "));
     start(&mut hosts, 0, &line);
-}
-
-#[test]
-fn a_node_whose_port_is_taken_names_the_old_file_only_if_that_is_in_use() {
-    let Some(mut hosts) = Hosts::new() else { return };
-    hosts.type_in(0, &set("site.durus", "'stale'"));
-    hosts.serve().stop();
-    for (file, advice) in [
-        ("other.durus", "choose another port"),
-        ("site.durus", "site.durus'. If that is the stock"),
-    ] {
-        let _stock = hosts.start(0, &format!("python -m durus -s --file {file} --port 2972"));
-        wait::until_ok("the stock server", || hosts.attempt(0, &get("2972")));
-        for line in [SERVE, &format!("{SERVE} --host 0.0.0.0"), "packmaster join"] {
-            hosts.refuses(0, line, advice);
-        }
-    }
 }
 
 /// Repeats `serve` until a member reaches it in time, which a busy machine can prevent.
@@ -117,7 +98,10 @@ fn wait_until_held_back(hosts: &mut Hosts, line: &str) {
         if has_refused {
             return Ok(());
         }
-        hosts.type_in(0, "rm -rf site.* *.imported-*");
+        hosts.type_in(
+            0,
+            "rm -rf site.* *.imported-*; [ ! -L old.durus ] || mv old.durus.* old.durus",
+        );
         Err("a database was created".to_owned())
     });
 }

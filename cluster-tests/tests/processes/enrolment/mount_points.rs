@@ -48,7 +48,7 @@ fn commit_once(hosts: &mut Hosts, line: &str, value: &str) -> String {
 
 #[test]
 fn the_guides_move_leaves_nothing_that_starts_without_the_disk() {
-    let kinds = [(PRODUCTION, SERVED, "Mount the disk"), (BY_HAND, "data", "mount its disk")];
+    let kinds = [(PRODUCTION, SERVED, "mount its disk"), (BY_HAND, "data", "mount its disk")];
     for (line, directory, advice) in kinds {
         let Some(mut hosts) = Hosts::new() else { return };
         write_configuration(&hosts, 1);
@@ -66,8 +66,6 @@ fn the_guides_move_leaves_nothing_that_starts_without_the_disk() {
 
         hosts.type_in(0, "mkdir empty");
         hosts.refuses(0, &with_disk(directory, line).replace("large", "empty"), advice);
-        // A changed file would be imported again.
-        hosts.type_in(0, &set("site/shop.durus", "'changed'"));
         hosts.refuses(0, line, "is not mounted");
         hosts.refuses(
             0,
@@ -100,16 +98,38 @@ fn a_disk_that_was_mounted_by_hand_is_missed_until_the_advice_is_run() {
 }
 
 #[test]
-fn a_single_node_by_hand_starts_over_only_if_its_directory_was_removed() {
+fn a_single_node_by_hand_starts_over_only_after_the_printed_command() {
     let Some(mut hosts) = Hosts::new() else { return };
     write_configuration(&hosts, 1);
     let empty = commit_once(&mut hosts, BY_HAND, "first");
-    hosts.type_in(0, "mv data away; mkdir data");
-    let printed = hosts.refuses(0, BY_HAND, "is gone");
-    hosts.type_in(0, after(&printed, "an empty database: "));
-    assert_eq!(commit_once(&mut hosts, BY_HAND, "second"), empty);
-    hosts.type_in(0, "rm -r data");
-    assert_eq!(commit_once(&mut hosts, BY_HAND, "third"), empty);
+    hosts.refuses(0, &format!("{BY_HAND} --set data=other"), "Set `data` to that directory");
+    for loss in ["mv data away; mkdir data", "rm -r data", "rm -r data data.*"] {
+        hosts.type_in(0, loss);
+        let printed = hosts.refuses(0, BY_HAND, "mount its disk");
+        hosts.refuses(0, "packmaster cluster init --config etc/node.toml", "mount its disk");
+        hosts.type_in(0, after(&printed, "an empty database: "));
+        assert_eq!(commit_once(&mut hosts, BY_HAND, "again"), empty);
+    }
+}
+
+#[test]
+fn a_single_node_that_can_leave_no_marker_gets_its_database_only_from_cluster_init() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    write_configuration(&hosts, 1);
+    hosts.type_in(0, "mkdir -m 700 data large");
+    let in_sandbox = |line: &str| {
+        format!(
+            "unshare --mount sh -ec 'mount --bind . .; cd \"$PWD\"; mount --bind large data; \
+             mount -o remount,bind,ro .; exec {line}'"
+        )
+    };
+    for _ in ["its first disk", "an empty one"] {
+        let printed = hosts.refuses(0, &in_sandbox(BY_HAND), "can leave no marker");
+        hosts.type_in(0, &in_sandbox(after(&printed, "runs the node: ")));
+        commit_once(&mut hosts, &in_sandbox(BY_HAND), "first");
+        assert_eq!(commit_once(&mut hosts, &in_sandbox(BY_HAND), "second"), "first");
+        hosts.type_in(0, "rm -r large/*");
+    }
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! A node's directory moves to another disk, and the advice follows what the files show. `deployment/test_moves.py`
 //! tries all ways, with services.
 
-use super::hosts::{APP, Hosts};
+use super::hosts::{APP, Hosts, Terminal};
 use super::right_database::{after, get, set, start};
 use super::staging::{
     PRODUCTION, commit_and_archive, production, wait_for_check, wait_for_problem,
@@ -43,57 +43,85 @@ fn the_guide_moves_a_node_and_the_node_can_move_back() {
 }
 
 #[test]
-fn the_status_advises_the_twin_that_has_the_commits_of_the_other() {
-    for rename in [":", "mv site/shop.packmaster site/shop.packmaster.old"] {
+fn at_another_path_nothing_starts_whatever_has_become_of_the_original() {
+    let old = "site/shop.packmaster";
+    for fate in [
+        ":".to_owned(),
+        format!("mv {old} {old}.old"),
+        format!("rm -r {old}"),
+        "rm -r site/*".into(),
+    ] {
         let Some(mut hosts) = copied() else { return };
-        hosts.type_in(0, rename);
-        let node = start(&mut hosts, 0, IN_LARGE);
+        hosts.type_in(0, &fate);
+        let by_configuration = "packmaster node --config large/shop.packmaster/packmaster.toml";
+        for line in [
+            by_configuration,
+            "cd large; packmaster join",
+            "cd large; packmaster status",
+            "cd large; packmaster leave",
+        ] {
+            hosts.refuses(0, line, "ctl copy new-database --data");
+        }
         hosts.type_in(
             0,
-            &format!("{}; packmaster ctl pack --wait --data large/*", set("2972", "'large'")),
+            after(&hosts.refuses(0, IN_LARGE, "was moved or copied"), "If it has moved: "),
         );
-        let found = hosts.attempt(0, "cd site; packmaster status");
-        assert!(
-            found
-                .as_ref()
-                .map_or_else(|why| why.contains("runs in another directory"), |_| rename != ":"),
-            "{found:?}"
-        );
+        let node = start(&mut hosts, 0, IN_LARGE);
+        commit_and_archive(&hosts, "2972", "large");
+        wait_for_check(&hosts, "site");
+        assert!(hosts.type_in(0, "readlink site/shop.durus").ends_with("/large/shop.packmaster"));
         node.stop();
-        let printed = hosts.refuses(0, "cd site; packmaster status", "has all commits of");
-        assert_eq!(printed.matches("packmaster join").count(), 1, "{printed}");
+        let printed = hosts.refuses(0, "cd site; packmaster status", "To start it: ");
         assert!(after(&printed, "To start it: ").ends_with("large/shop.packmaster'"), "{printed}");
-
-        hosts.type_in(0, "mv large unmounted");
-        let printed = hosts.refuses(0, "cd site; packmaster status", "mount its disk");
-        assert!(printed.lines().next().unwrap().contains("is missing"), "{printed}");
-        hosts.type_in(0, "mv unmounted large");
-
-        let other = start(
-            &mut hosts,
-            0,
-            "env -C site packmaster join --data \"$(cd site; echo shop.packmaster*)\"",
-        );
-        wait_for_problem(&hosts, "site", "has commits that this node lacks");
-        hosts.type_in(0, &set("2972", "'other'"));
-        other.stop();
-        let printed = hosts.refuses(0, "cd site; packmaster status", "none is known");
-        assert_eq!(printed.matches("packmaster join").count(), 2, "{printed}");
-        hosts.refuses(0, REPLACE, "do not copy one over the other");
     }
 }
 
 #[test]
-fn a_copy_at_the_address_of_its_original_is_advised_to_replace_it() {
+fn a_move_needs_an_accepted_loss_if_the_recorded_path_shows_later_commits() {
+    let old = "site/shop.packmaster";
+    let other =
+        "cp -a site/shop.packmaster other; packmaster ctl copy replace-original --data other";
+    for (commits, fate, says) in [
+        (true, format!("rm -r {old}"), "has had later commits"),
+        (false, other.to_owned(), "was replaced by its copy"),
+        (false, other.replace("cp -a", "mv"), "was replaced by its copy"),
+    ] {
+        let Some(mut hosts) = copied() else { return };
+        if commits {
+            let node = start(&mut hosts, 0, PRODUCTION);
+            hosts.type_in(0, &set("2972", "'later'"));
+            node.stop();
+        }
+        hosts.type_in(0, &fate);
+        hosts.type_in(0, after(&hosts.refuses(0, REPLACE, says), "any such commits: "));
+        let _node = start(&mut hosts, 0, IN_LARGE);
+        commit_and_archive(&hosts, "2972", "large");
+    }
+}
+
+#[test]
+fn a_whole_site_with_its_proxy_moves_by_the_printed_commands() {
     let Some(mut hosts) = Hosts::new() else { return };
     let node = production(&mut hosts);
-    let _proxy = hosts.proxy(0);
-    node.stop();
-    hosts.type_in(0, "mkdir large; cp -a site/shop.packmaster large");
-    let _node = start(&mut hosts, 0, IN_LARGE);
-    hosts.type_in(0, &wait_for_problem(&hosts, "large", "is a copy of").1);
+    let proxy = hosts.proxy(0);
+    [proxy, node].into_iter().for_each(Terminal::stop);
+    hosts.type_in(0, "mv site moved");
+    hosts.type_in(APP, "mv *.proxy moved.proxy");
+    let serve = PRODUCTION.replace("site", "moved");
+    let _running = [(0, &*serve), (APP, "packmaster proxy --config moved.proxy/packmaster.toml")]
+        .map(|(host, line)| {
+            let answer =
+                after(&hosts.refuses(host, line, "was moved or copied"), "If it has moved: ")
+                    .to_owned();
+            hosts.type_in(host, &format!("{answer}; {answer}"));
+            let terminal = hosts.start(host, line);
+            terminal.wait_for_text("Ready: ");
+            terminal
+        });
     assert_eq!(hosts.type_in(APP, &get("2972")), "order");
-    commit_and_archive(&hosts, "2972", "large");
+    commit_and_archive(&hosts, "2972", "moved");
+    wait_for_check(&hosts, "moved");
+    assert_eq!(hosts.type_in(0, "ls moved/*.imported-* | wc -l; test ! -e site"), "1");
 }
 
 #[test]
@@ -131,27 +159,25 @@ fn a_copy_without_its_raft_log_replaces_nothing() {
 }
 
 #[test]
-fn an_answer_ends_the_record_of_a_copy_whose_original_is_gone() {
+fn an_original_that_comes_back_does_not_start() {
     let Some(mut hosts) = copied() else { return };
-    start(&mut hosts, 0, IN_LARGE).stop();
     hosts.type_in(0, "tar -cf old.tar site/shop.packmaster; rm -r site/shop.packmaster");
-    let _node = start(&mut hosts, 0, IN_LARGE);
-    let (_, advice) = wait_for_problem(&hosts, "large", "which is gone");
-    wait_for_check(&hosts, "large");
-    assert!(hosts.type_in(0, "cd large; packmaster status").contains("replace-original"));
-    assert!(hosts.type_in(0, &advice).contains("not compared"));
+    assert!(hosts.type_in(0, REPLACE).contains("nothing was compared"));
     hosts.type_in(0, "tar -xf old.tar");
+    hosts.refuses(0, PRODUCTION, "was replaced by its copy");
+    let _node = start(&mut hosts, 0, IN_LARGE);
     commit_and_archive(&hosts, "2972", "large");
     wait_for_check(&hosts, "site");
 }
 
 #[test]
-fn an_original_on_a_read_only_disk_is_replaced_without_a_marker() {
+fn an_original_on_a_read_only_disk_is_marked_beside_its_directory() {
     let Some(mut hosts) = copied() else { return };
     let old = "site/shop.packmaster";
     let printed = hosts
         .type_in(0, &format!("unshare --mount sh -ec 'mount -o bind,ro {old} {old}; {REPLACE}'"));
-    assert!(printed.contains("Unmount its disk"), "{printed}");
+    assert!(printed.contains("no longer starts"), "{printed}");
+    hosts.refuses(0, PRODUCTION, "was replaced by its copy");
     let printed = hosts.refuses(0, "cd site; packmaster status", "To start it: ");
     assert!(after(&printed, "To start it: ").contains("large/"), "{printed}");
     let _node = start(&mut hosts, 0, IN_LARGE);

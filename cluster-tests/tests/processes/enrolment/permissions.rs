@@ -120,25 +120,18 @@ fn a_command_finds_its_node_although_a_sandbox_covers_the_directory() {
 }
 
 #[test]
-fn a_copy_is_recognised_by_a_user_who_cannot_see_its_running_original() {
+fn a_user_who_cannot_see_the_original_may_call_it_a_copy_but_not_a_safe_move() {
     let Some(mut hosts) = Hosts::new() else { return };
     let Some(nobody) = as_nobody(&hosts) else { return };
     hosts.type_in(0, "mkdir -m 700 closed");
-    let original = start(&mut hosts, 0, "packmaster serve --file closed/shop.durus");
-    let serve = |place| format!("{nobody} serve --file open/{place}/shop.durus --port 2980");
-    let check = |place| format!("{nobody} status --check --data open/{place}/shop.packmaster");
+    let _original = start(&mut hosts, 0, "packmaster serve --file closed/shop.durus");
+    let serve = format!("{nobody} serve --file open/staging/shop.durus --port 2980");
+    let in_staging = |command| format!("{nobody} {command} --data open/staging/shop.packmaster");
     hosts.copy_while_running(0, "closed", "open/staging");
     hosts.type_in(0, "chown -R 65534 open/staging");
-    let staging = start(&mut hosts, 0, &serve("staging"));
-    staging.wait_for_text("is a copy of");
-    original.stop();
-    wait::until_ok("a warning", || {
-        hosts.attempt(0, &format!("{{ {} || :; }} | grep 'is a copy'", check("staging")))
-    });
-    staging.stop();
-
-    // A move looks the same, except that nothing uses the former place.
-    hosts.type_in(0, "mkdir open/moved; mv closed/* open/moved; chown -R 65534 open/moved");
-    let _moved = start(&mut hosts, 0, &serve("moved"));
-    wait::until_ok("a good check", || hosts.attempt(0, &check("moved")));
+    hosts.refuses(0, &serve, "was moved or copied");
+    hosts.refuses(0, &in_staging("ctl copy replace-original"), "permission denied");
+    hosts.type_in(0, &in_staging("ctl copy new-database"));
+    let _staging = start(&mut hosts, 0, &serve);
+    wait::until_ok("a good check", || hosts.attempt(0, &in_staging("status --check")));
 }

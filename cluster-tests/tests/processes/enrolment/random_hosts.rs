@@ -1,7 +1,7 @@
 //! On a host whose sites are copied, moved and put into containers at random, no command reads or changes another
 //! database than the one that its place or its arguments name.
 //!
-//! In `disks`, other directories appear at the path of a node, and no acknowledged commit may be lost.
+//! In `disks`, other directories appear at the path of a node, and no acknowledged commit may be lost or ignored.
 
 mod disks;
 mod orders;
@@ -26,6 +26,8 @@ struct Site {
     port: usize,
     node: Option<Terminal>,
     is_in_container: bool,
+    /// The command that the site needs before its next start.
+    answer: Option<&'static str>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -51,8 +53,13 @@ impl RandomHost {
         if has_file_to_import {
             hosts.type_in(0, &set("site0/shop.durus", "'stock'"));
         }
-        let first =
-            Site { directory: "site0".into(), port: 2972, node: None, is_in_container: false };
+        let first = Site {
+            directory: "site0".into(),
+            port: 2972,
+            node: None,
+            is_in_container: false,
+            answer: None,
+        };
         RandomHost { sites: vec![first], hosts }
     }
 
@@ -70,6 +77,16 @@ impl RandomHost {
         let (directory, port) = (self.sites[index].directory.clone(), self.sites[index].port);
         println!("{step:?} {directory}");
         let serve = format!("packmaster serve --file shop.durus --port {port}");
+        if let Some(answer) = self.sites[index]
+            .answer
+            .take_if(|_| matches!(step, Step::Start | Step::StartInContainer))
+        {
+            self.hosts.refuses(0, &format!("env -C {directory} {serve}"), "was moved or copied");
+            self.hosts.type_in(
+                0,
+                &format!("packmaster ctl copy {answer} --data {directory}/shop.packmaster"),
+            );
+        }
         match step {
             Step::Copy => {
                 let number = self.sites.len();
@@ -80,6 +97,7 @@ impl RandomHost {
                     port: 2972 + 30 * number,
                     node: None,
                     is_in_container: false,
+                    answer: Some("new-database"),
                 });
             }
             Step::Start => self.start(index, &format!("env -C {directory} {serve}")),
@@ -99,11 +117,15 @@ impl RandomHost {
             Step::Stop => {
                 self.hosts.type_in(0, &format!("cd {directory}; packmaster serve --stop"));
                 self.sites[index].node.take().unwrap().wait_ended();
-                self.sites[index].is_in_container = false;
+                // The container has recorded the path at which it has the site.
+                if std::mem::take(&mut self.sites[index].is_in_container) {
+                    self.sites[index].answer = Some("replace-original");
+                }
             }
             Step::Move => {
                 self.hosts.type_in(0, &format!("mv {directory} {directory}-moved"));
                 self.sites[index].directory += "-moved";
+                self.sites[index].answer.get_or_insert("replace-original");
             }
         }
     }
@@ -198,7 +220,6 @@ fn commands_stay_with_their_site_that_began_empty() {
     run(2, 12);
 }
 
-/// Such a site has a marker for each of its former paths, and none of them names a lost directory.
 #[test]
 fn commands_find_a_moved_site_that_has_run_under_two_paths() {
     use Step::{Copy, Move, Start, StartInContainer, Stop};

@@ -144,14 +144,13 @@ fn an_imported_file_is_not_served_again_by_a_slightly_different_command() {
     node.stop();
     for file in ["site.durus", "other/site.durus", "other/../site.durus"] {
         let printed =
-            hosts.refuses(0, &format!("packmaster serve --file {file}"), "lacks all commits since");
-        let node = start(&mut hosts, 0, after(&printed, "To serve the current data: "));
+            hosts.refuses(0, &format!("packmaster serve --file {file}"), "lacks all commits");
+        let node = start(&mut hosts, 0, after(&printed, "To serve it: "));
         assert_eq!(hosts.type_in(0, &get("2972")), "new");
         node.stop();
     }
     hosts.type_in(0, "mv disk unmounted");
-    hosts.start(0, "packmaster serve --file site.durus --readonly").wait_for_text("warning: ");
-    hosts.type_in(0, "mv site.durus renamed.durus");
+    hosts.type_in(0, "mv site.durus.before-packmaster renamed.durus");
     for file in ["site.durus --data disk/site", "site.durus", "other/site.durus", "renamed.durus"] {
         hosts.refuses(0, &format!("packmaster serve --file {file}"), "mount its disk");
     }
@@ -181,16 +180,13 @@ fn leave_tries_the_disk_first_and_serve_comes_back_from_the_old_name() {
 
     hosts.type_in(
         0,
-        &format!(
-            "rm site.durus; packmaster leave site.durus --yes; {}",
-            set("site.durus", "'stock'")
-        ),
+        &format!("packmaster leave site.durus --yes; {}", set("site.durus", "'stock'")),
     );
     let printed = hosts.refuses(0, SERVE, "`packmaster leave` has written");
     hosts.type_in(0, after(&printed, "name, first run: "));
-    let node = start(&mut hosts, 0, SERVE);
+    let _node = start(&mut hosts, 0, SERVE);
     assert_eq!(hosts.type_in(0, &get("2972")), "stock");
-    assert!(!node.text().contains("OLD data"), "{}", node.text());
+    hosts.type_in(0, "test -L site.durus; ls site.durus.before-packmaster{,-2}");
 }
 
 #[test]
@@ -336,7 +332,7 @@ fn a_directory_that_appears_under_an_empty_node_is_left_as_it_is() {
 }
 
 #[test]
-fn replicate_fails_once_a_node_has_committed_in_place_of_its_source() {
+fn replicate_fails_once_a_node_has_taken_the_place_of_its_source() {
     let Some(mut hosts) = Hosts::new() else { return };
     hosts.type_in(0, &set("shop.durus", "'stock'"));
     hosts.type_in(
@@ -345,13 +341,13 @@ fn replicate_fails_once_a_node_has_committed_in_place_of_its_source() {
     );
     let lines = ["-d here.durus", "-d there.durus -n db1 --ssh ./ssh"]
         .map(|rest| format!("packmaster replicate -s shop.durus {rest}"));
-    let mut node = start(&mut hosts, 0, "packmaster serve --file shop.durus");
     lines.iter().for_each(|line| _ = hosts.type_in(0, line));
+    let mut node = start(&mut hosts, 0, "packmaster serve --file shop.durus");
     hosts.type_in(0, &set("2972", "'order'"));
     hosts.refuses(0, &format!("{} --follow", lines[0]), "no longer the database");
     hosts.refuses(0, &lines[1], "no longer the database");
     let printed = hosts.refuses(0, &lines[0], "no longer the database");
-    let source = after(&printed, "replicate it with ").split_once(". To copy").unwrap().0;
+    let source = after(&printed, "replicate it with ");
     hosts.type_in(0, &format!("packmaster replicate {source} -d here.durus"));
     assert_eq!(hosts.type_in(0, &get("here.durus")), "order");
 
@@ -370,18 +366,20 @@ fn replicate_fails_once_a_node_has_committed_in_place_of_its_source() {
 }
 
 #[test]
-fn replicate_fails_on_a_changed_old_file_until_it_is_confirmed() {
+fn replicate_fails_on_a_file_that_stays_in_place_until_it_is_confirmed() {
     let Some(mut hosts) = Hosts::new() else { return };
     let replicate = "packmaster replicate -s shop.durus -d here.durus";
-    hosts.type_in(0, &set("shop.durus", "'stock'"));
-    let node = start(&mut hosts, 0, "packmaster serve --file shop.durus");
-    hosts.type_in(0, &format!("python -m durus -p --file shop.durus; {replicate}"));
-    hosts.type_in(0, &set("2972", "'order'"));
-    hosts.refuses(0, replicate, "may no longer be the database");
-
-    node.stop();
+    hosts.type_in(
+        0,
+        &format!(
+            "{}; packmaster config single --file shop.durus >node.toml",
+            set("shop.durus", "'stock'")
+        ),
+    );
+    start(&mut hosts, 0, "packmaster node --config node.toml").stop();
+    hosts.refuses(0, replicate, "no longer the database");
     hosts.type_in(0, &set("shop.durus", "'stock again'"));
-    let printed = hosts.refuses(0, replicate, "may no longer be the database");
+    let printed = hosts.refuses(0, replicate, "no longer the database");
     hosts.type_in(0, &format!("{}; {replicate}", after(&printed, "use the file: ")));
     assert_eq!(hosts.type_in(0, &get("here.durus")), "stock again");
 }

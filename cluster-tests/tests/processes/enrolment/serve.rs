@@ -4,7 +4,7 @@ use std::fs;
 
 use cluster_tests::wait;
 
-use super::hosts::{APP, Hosts, SERVE};
+use super::hosts::{APP, Hosts};
 use crate::copies::archive_encrypted::{PUBLIC, SECRET};
 use crate::operation::guides::block;
 
@@ -131,7 +131,10 @@ fn the_options_of_a_stock_server_work() {
     assert!(node.wait_ended().success());
 
     // The directory moves with the file, and takes the options of today.
-    hosts.type_in(0, "mkdir moved && mv site.* moved");
+    hosts.type_in(
+        0,
+        "mkdir moved && mv site.* moved; cd moved; packmaster ctl copy replace-original",
+    );
     let node = hosts.start(0, "packmaster serve --file moved/site.durus --port 5000");
     node.wait_for_text("Serving the data in");
     hosts.wait_until(0, "the new port", |status| {
@@ -139,7 +142,8 @@ fn the_options_of_a_stock_server_work() {
     });
     node.stop();
 
-    hosts.type_in(0, "echo text >notes.durus; cp moved/site.durus moved/site.old");
+    hosts
+        .type_in(0, "echo text >notes.durus; cp moved/site.durus.before-packmaster moved/site.old");
     hosts.refuses(0, "packmaster serve --file notes.durus", "notes.durus");
     assert!(!hosts.path(0, "notes.packmaster").exists());
     hosts.refuses(0, "packmaster serve --file moved/site.old", "name another directory");
@@ -149,32 +153,6 @@ fn the_options_of_a_stock_server_work() {
         "packmaster serve --file x --storage-class durus.sqlite_storage.SqliteStorage",
         "shelf import",
     );
-}
-
-#[test]
-fn the_original_is_watched_and_imported_once() {
-    let Some(mut hosts) = Hosts::new() else { return };
-    hosts.type_in(0, WRITE);
-    let node = hosts.serve();
-    let wait_for_warning = |hosts: &Hosts, is_given| {
-        hosts.wait_until(0, "the warning", |status| {
-            status.summary.contains("Somebody still uses") == is_given
-        });
-    };
-    let stock = hosts.start(0, "python -m durus -s --file site.durus --port 5000");
-    wait_for_warning(&hosts, true);
-    drop(stock);
-    wait_for_warning(&hosts, false);
-    node.stop();
-
-    hosts.type_in(0, "mv site.packmaster unmounted");
-    hosts.refuses(0, SERVE, "was imported into it before");
-    hosts.type_in(0, &format!("mv unmounted site.packmaster && {WRITE}"));
-    let node = hosts.serve();
-    wait_for_warning(&hosts, true);
-    node.wait_for_text("does NOT reach the cluster");
-    hosts.type_in(0, "mv site.durus old.durus");
-    wait_for_warning(&hosts, false);
 }
 
 #[test]

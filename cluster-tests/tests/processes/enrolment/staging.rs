@@ -80,26 +80,25 @@ fn the_guide_makes_a_staging_copy_in_both_ways() {
 }
 
 #[test]
-fn a_copy_serves_apart_until_it_becomes_a_new_database() {
+fn a_copy_serves_only_after_it_has_become_a_new_database() {
     let Some(mut hosts) = Hosts::new() else { return };
     let _production = production(&mut hosts);
     hosts.type_in(0, "mkdir backups; packmaster ctl backup backups");
     hosts.copy_while_running(0, "site", "staging");
-    let staging = start(&mut hosts, 0, STAGING);
-    staging.wait_for_text("copy new-database");
-    hosts.type_in(0, &set("2980", "'test'"));
-    staging.wait_for_text("to which the archive belongs");
-    let (_, advice) = wait_for_problem(&hosts, "staging", "is a copy of");
-    let archive = hosts.type_in(0, "cd staging; packmaster status --all");
-    assert!(archive.contains("nothing is written") && !archive.contains("behind"), "{archive}");
+    let advice =
+        after(&hosts.refuses(0, STAGING, "was moved or copied"), "and the proxies: ").to_owned();
     for command in [
         "status --check",
         "invite --proxy",
         "ctl backup ../backups --keep 1",
         "ctl copy take-back-archive",
     ] {
-        hosts.refuses(0, &format!("cd staging; packmaster {command}"), "is a copy of");
+        hosts.refuses(0, &format!("cd staging; packmaster {command}"), "was moved or copied");
     }
+    hosts.type_in(0, &advice);
+    assert!(hosts.type_in(0, &advice).contains("already"));
+    let _staging = start(&mut hosts, 0, &STAGING.replace(" --port 2980", ""));
+    hosts.type_in(0, &set("2980", "'test'"));
     hosts.refuses(0, "packmaster status", "--data '");
     hosts.refuses(0, "cd site; packmaster ctl copy new-database", "may be the original");
     hosts.refuses(0, "cd site; packmaster ctl copy replace-original", "not a copy");
@@ -114,8 +113,6 @@ fn a_copy_serves_apart_until_it_becomes_a_new_database() {
     );
     assert!(!hosts.type_in(0, &in_staging("status")).contains("--data ../"));
 
-    hosts.type_in(0, &advice);
-    assert!(hosts.type_in(0, &advice).contains("already"));
     wait_for_check(&hosts, "staging");
     assert_eq!(hosts.type_in(0, &get("2980")), "test");
     let settings =
@@ -162,7 +159,7 @@ fn a_start_completes_a_new_database_that_was_interrupted() {
 fn a_copy_replaces_only_a_stopped_original_without_further_commits() {
     let Some(mut hosts) = Hosts::new() else { return };
     let node = production(&mut hosts);
-    let proxy = hosts.proxy(0);
+    let _proxy = hosts.proxy(0);
     let replace = |place| format!("cd {place}; packmaster ctl copy replace-original");
     hosts.copy_while_running(0, "site", "early");
     commit_and_archive(&hosts, "2972", "later");
@@ -172,40 +169,25 @@ fn a_copy_replaces_only_a_stopped_original_without_further_commits() {
     node.stop();
     hosts.refuses(0, &replace("early"), "has commits");
 
+    hosts.type_in(0, &replace("new"));
+    hosts.type_in(0, &replace("new"));
     let _new = start(&mut hosts, 0, "packmaster node --config new/shop.packmaster/packmaster.toml");
-    proxy.wait_for_text("takes no proxies");
-    hosts.refuses(0, "packmaster ctl pause", "several clusters");
-    hosts.type_in(0, &replace("new"));
-    hosts.type_in(0, &replace("new"));
     assert_eq!(hosts.type_in(APP, &get("2972")), "later");
     commit_and_archive(&hosts, "2972", "new");
     hosts.refuses(0, PRODUCTION, "was replaced by its copy");
     hosts.refuses(0, &replace("early"), "new/shop.packmaster");
 }
 
-#[test]
-fn a_move_needs_no_answer_even_if_a_copy_gets_the_former_path() {
-    let Some(mut hosts) = Hosts::new() else { return };
-    production(&mut hosts).stop();
-    hosts.type_in(0, "cp -a site staging");
-    start(&mut hosts, 0, STAGING).stop();
-    hosts.type_in(0, "mv site renamed");
-    start(&mut hosts, 0, STAGING)
-        .wait_for_text("renamed/shop.packmaster', so it writes no archive");
-    hosts.type_in(0, "rm -r renamed");
-    let _moved = start(&mut hosts, 0, STAGING);
-    hosts.copy_while_running(0, "staging", "site");
-    let _copy = start(&mut hosts, 0, PRODUCTION);
-    wait_for_problem(&hosts, "site", "is a copy of");
-    commit_and_archive(&hosts, "2980", "moved");
-    wait_for_check(&hosts, "staging");
+/// There the copy has the path of its original.
+fn on_another_host(line: &str) -> String {
+    format!(
+        "unshare --mount --uts sh -ec 'python -c \"import socket; socket.sethostname(\\\"far\\\")\"; \
+         mount --bind staging site; cd site; exec {line}'"
+    )
 }
 
 fn staging_on_another_host() -> String {
-    format!(
-        "unshare --mount --uts sh -ec 'python -c \"import socket; socket.sethostname(\\\"far\\\")\"; \
-         mount -t tmpfs none site; exec {STAGING}'"
-    )
+    on_another_host("packmaster serve --file shop.durus --port 2980")
 }
 
 #[test]
@@ -231,16 +213,21 @@ fn a_copy_on_another_host_and_its_original_keep_the_backups_of_each_other() {
 }
 
 #[test]
-fn an_answer_holds_only_for_the_directory_that_got_it() {
+fn a_backup_that_names_no_database_does_not_go_among_those_of_another() {
     let Some(mut hosts) = Hosts::new() else { return };
-    hosts.type_in(0, "mkdir site");
-    start(&mut hosts, 0, PRODUCTION).stop();
-    let answer = "cd site; packmaster ctl copy new-database";
-    for says in ["is now", "already"] {
-        assert!(hosts.type_in(0, &format!("{answer} --from-another-host")).contains(says));
+    let node = production(&mut hosts);
+    hosts.type_in(
+        0,
+        "mkdir backups staging; packmaster ctl backup backups; cp backups/* staging/shop.durus",
+    );
+    node.stop();
+    let _staging = start(&mut hosts, 0, STAGING);
+    for place in ["backups --keep 7", "backups/monday.durus"] {
+        hosts.refuses(0, &format!("packmaster ctl backup {place}"), "name it with --data");
     }
-    hosts.type_in(0, "cp -a site copy; rm -r site; mv copy site");
-    hosts.refuses(0, answer, "--from-another-host");
+    assert_eq!(hosts.type_in(0, "ls backups | wc -l"), "1");
+    hosts.type_in(0, "packmaster ctl backup backups --data staging/shop.packmaster");
+    hosts.refuses(0, "packmaster ctl backup backups", "name it with --data");
 }
 
 #[test]
@@ -276,7 +263,7 @@ fn the_archive_is_taken_back_from_a_copy_on_another_host() {
     staging.wait_for_text("another history");
     commit_and_archive(&hosts, "2972", "later");
     wait_for_check(&hosts, "site");
-    hosts.type_in(0, "cd staging; packmaster ctl copy new-database --from-another-host");
+    hosts.type_in(0, &on_another_host("packmaster ctl copy new-database --from-another-host"));
     wait_for_check(&hosts, "staging");
 }
 
@@ -299,7 +286,7 @@ fn the_copy_of_a_member_is_refused_with_commands_that_work() {
     for command in ["node --config */packmaster.toml", "ctl copy new-database"] {
         hosts.refuses(1, &format!("cd staging; packmaster {command}"), "several members");
     }
-    hosts.refuses(1, "cd staging; packmaster ctl pause", "is a copy of");
+    hosts.refuses(1, "cd staging; packmaster ctl pause", "was moved or copied");
     let printed = hosts.refuses(1, "cd staging; packmaster join --port 2980", "several members");
     make_advised_staging(&mut hosts, 1, &printed);
 }
@@ -370,11 +357,11 @@ fn a_site_with_a_proxy_is_copied_without_a_way_to_production() {
     let join = hosts.type_in(0, "packmaster invite --proxy");
     hosts.start(0, &format!("{join} --data site/web --listen @web")).wait_for_text("Ready: ");
     hosts.copy_while_running(0, "site", "staging");
-    let _staging = start(&mut hosts, 0, STAGING);
     for command in ["join --data . --listen @test", "proxy --config packmaster.toml", "ctl pause"] {
-        hosts.refuses(0, &format!("cd staging/web; packmaster {command}"), "is a copy of");
+        hosts.refuses(0, &format!("cd staging/web; packmaster {command}"), "was moved or copied");
     }
     hosts.type_in(0, "cd staging; packmaster ctl copy new-database; rm -r web");
+    let _staging = start(&mut hosts, 0, STAGING);
     let join = hosts.type_in(0, "cd staging; packmaster invite --proxy");
     let proxy = hosts.start(APP, &join);
     proxy.wait_for_text("Ready: ");
@@ -397,7 +384,7 @@ fn a_copy_that_only_links_to_the_original_is_refused() {
             hosts.attempt(0, &format!("cd staging; packmaster {command}")).expect_err(command);
         }
         production.stop();
-        hosts.refuses(0, STAGING, "a link");
+        hosts.attempt(0, STAGING).expect_err(STAGING);
         hosts.refuses(
             0,
             "packmaster ctl copy new-database --data staging/shop.packmaster",

@@ -8,6 +8,10 @@ use cluster_tests::fixture::print;
 use cluster_tests::wait;
 
 use super::hosts::{APP, Hosts, SERVE, Terminal, advises_nothing};
+use super::right_database::{get, set, start};
+use super::staging::{
+    PRODUCTION, commit_and_archive, production, wait_for_check, wait_for_problem,
+};
 
 const PRESENT: &str = env!("CARGO_PKG_VERSION");
 const JOIN: &str = "packmaster join";
@@ -186,6 +190,60 @@ fn long_run_a_host_with_release_0_8_joins_only_after_its_upgrade() {
     install(&hosts, &packmaster());
     hosts.wait_healthy(0, 1);
     hosts.start(1, &join).wait_for_text("as a voter, and is in sync");
+}
+
+/// The previous release has imported `site/shop.durus`, whose value is `stock`. The node's value is `order`.
+fn site_of_previous_release() -> Option<Hosts> {
+    let mut hosts = hosts_with(PREVIOUS)?;
+    production(&mut hosts).stop();
+    Some(hosts)
+}
+
+#[test]
+#[ignore = "the long run"]
+fn long_run_an_upgrade_retires_only_an_unchanged_file_and_can_be_taken_back() {
+    for is_changed in [false, true] {
+        let Some(mut hosts) = site_of_previous_release() else { return };
+        if is_changed {
+            hosts.type_in(0, &set("site/shop.durus", "'refund'"));
+        }
+        for program in [packmaster(), packmaster(), release(PREVIOUS).unwrap()] {
+            install(&hosts, &program);
+            let node = start(&mut hosts, 0, PRODUCTION);
+            assert_eq!(hosts.type_in(0, &get("2972")), "order");
+            assert_eq!(hosts.attempt(0, "test -L site/shop.durus").is_err(), is_changed);
+            if is_changed {
+                wait_for_problem(&hosts, "site", "site/shop.durus");
+            }
+            node.stop();
+        }
+        hosts.type_in(0, "mv site/shop.packmaster unmounted");
+        install(&hosts, &packmaster());
+        hosts.refuses(0, PRODUCTION, "mount its disk");
+    }
+}
+
+#[test]
+#[ignore = "the long run"]
+fn long_run_a_copy_that_has_run_without_an_answer_still_starts_apart() {
+    for (options, answer) in [("--port 2980", "new-database"), ("", "replace-original")] {
+        let Some(mut hosts) = site_of_previous_release() else { return };
+        hosts.type_in(0, "cp -a site copy");
+        let line = format!("env -C copy packmaster serve --file shop.durus {options}");
+        start(&mut hosts, 0, &line).stop();
+        install(&hosts, &packmaster());
+        let copy = start(&mut hosts, 0, &line);
+        copy.wait_for_text("to which the archive belongs");
+        hosts.refuses(0, "cd copy; packmaster invite --proxy", "is a copy of");
+        let (_, advice) = wait_for_problem(&hosts, "copy", "is a copy of");
+        assert!(advice.contains(&format!("ctl copy {answer} --data")), "{advice}");
+        hosts.type_in(0, &advice);
+        wait_for_check(&hosts, "copy");
+        if options.is_empty() {
+            commit_and_archive(&hosts, "2972", "moved");
+            hosts.refuses(0, PRODUCTION, "was replaced by its copy");
+        }
+    }
 }
 
 /// From n1 to n2, as the guide of 0.3.0 says.

@@ -68,8 +68,32 @@ fn a_stopped_database_is_not_replaced_by_its_copy_or_by_the_heir_of_its_ports() 
     hosts.type_in(0, &pause("blog"));
     hosts.type_in(0, "cp -a shop/shop.packmaster copies");
     for command in ["status", "leave"] {
-        hosts.refuses(0, &format!("env -C copies packmaster {command}"), "is a copy of");
+        hosts.refuses(0, &format!("env -C copies packmaster {command}"), "was moved or copied");
     }
+}
+
+#[test]
+fn a_new_database_avoids_the_ports_of_stopped_ones_and_keeps_its_own() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let serve = |file| format!("env XDG_CONFIG_HOME=\"$PWD\" packmaster serve --file {file}");
+    hosts.type_in(0, "mkdir -p far systemd/user");
+    for (file, port) in [("shop.durus", "2972"), ("blog.durus", "2973")] {
+        let node = start(&mut hosts, 0, &serve(file));
+        hosts.type_in(0, &set(port, port));
+        node.stop();
+    }
+    hosts.type_in(
+        0,
+        "packmaster service --print shop.packmaster >systemd/user/packmaster-shop.service",
+    );
+    hosts.type_in(0, "mv shop.packmaster unmounted");
+    hosts.refuses(0, &serve("far/wiki.durus"), "Add --port");
+    let _blog = start(&mut hosts, 0, &serve("blog.durus"));
+    assert_eq!(hosts.type_in(0, &get("2973")), "2973");
+    hosts.type_in(0, "mv unmounted shop.packmaster");
+    start(&mut hosts, 0, &serve("far/wiki.durus")).wait_for_text("gets port 2974");
+    let join = hosts.type_in(0, "packmaster invite --proxy --data blog.packmaster");
+    hosts.start(0, &join).wait_for_text("connect to 127.0.0.1:2990");
 }
 
 #[test]
@@ -90,7 +114,7 @@ fn a_stopped_service_a_closed_directory_and_a_certificate_are_not_passed_over() 
     hosts.type_in(0, &format!("{program} status {}", after(&printed, "or add:\n")));
 
     let Some(nobody) = as_nobody(&hosts) else { return };
-    hosts.type_in(0, "chmod 755 shop; chmod 644 shop/*; mv program shop");
+    hosts.type_in(0, "chmod 755 shop; chmod 644 shop/*.durus.*; mv program shop");
     for command in COMMANDS {
         hosts.refuses(0, &format!("env -C shop {nobody} {command}"), "permission denied");
     }

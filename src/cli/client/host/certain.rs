@@ -7,7 +7,7 @@ use packmaster_server::system::is_same_file;
 
 use super::choice::Choice::{Found, Several};
 use super::choice::{Purpose, choose};
-use super::inventory::{Distance, Entry, inventory};
+use super::inventory::{Distance, Entry, SYSTEM_SOCKET, inventory};
 use super::{STATUS_TIMEOUT, ask, cluster_addresses, data_or_node_option, list};
 
 /// Like `cluster_addresses` without a directory. `cluster_id` is the beginning of the id of the database that is meant.
@@ -38,6 +38,18 @@ pub(crate) fn addresses_without_guess(cluster_id: Option<&str>) -> Result<Vec<St
              node, or add:{}",
             list(&candidates, data_or_node_option)
         ),
+    }
+}
+
+/// Whether a command that names no database has chosen the node at `address` only because it runs.
+pub(crate) fn is_guessed(address: &str) -> bool {
+    let mut here = inventory(&[]);
+    here.retain(|entry| {
+        entry.distance == Distance::Here && entry.is_current() && !entry.is_spare()
+    });
+    match here.first() {
+        Some(one) => here.iter().any(|other| other.cluster != one.cluster),
+        None => address != SYSTEM_SOCKET,
     }
 }
 

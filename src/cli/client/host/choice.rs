@@ -10,7 +10,6 @@
 //! 6. The default ports, which a playground has, are tried only if no other node can be meant, or can answer there.
 //! 7. The process of another container is never meant.
 
-use packmaster_server::enrolment::kind::Standing;
 use packmaster_server::security::Role;
 
 use super::inventory::{Distance, Entry, SYSTEM_SOCKET, State};
@@ -78,12 +77,9 @@ fn choose_cluster(all: &[Entry], nearest: Vec<Entry>, nodes: &[Entry]) -> Choice
         _ => nearest[0].distance != Distance::Here && node.socket.as_deref() == Some(SYSTEM_SOCKET),
     };
     // A spare copy that lies beside its original does not stop the commands there.
-    let is_spare = |node: &Entry| {
-        node.distance == Distance::Here
-            && (node.standing == Standing::Displaced || node.state == State::ByHand)
-    };
     let is_rival = |node: &Entry| {
-        !is_spare(node) && nodes.iter().any(|twin| is_first(twin) && twin.is_twin_of(node))
+        let is_spare = node.distance == Distance::Here && node.is_spare();
+        !is_spare && nodes.iter().any(|twin| is_first(twin) && twin.is_twin_of(node))
     };
     let nodes = prefer(nodes, |node| is_first(node) || is_rival(node));
     let asked = meant(all, &nodes, |entry| entry.socket.is_some());

@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::enrolment::kind::{DirectoryKind, Standing};
-use packmaster_server::enrolment::markers::{Marked, marked_in, original_behind_link};
-use packmaster_server::enrolment::records::{Answer, Records};
-use packmaster_server::enrolment::{copy, mount_mark};
+use packmaster_server::enrolment::markers::{database_markers_in, original_behind_link};
+use packmaster_server::enrolment::records::Records;
+use packmaster_server::enrolment::{copy, mount_mark, original};
 use packmaster_server::security::Role;
 use packmaster_server::system::{is_same_file, parent};
 
@@ -37,8 +37,6 @@ pub(crate) struct Entry {
     pub standing: Standing,
     /// For a marker file that was copied without its database: the original's data directory.
     pub marked_original: Option<PathBuf>,
-    /// For an original that could not be marked: the copy that has replaced it.
-    pub replacement: Option<EnrolmentDirectory>,
     /// The socket by which the process was found.
     pub listener: Option<Listener>,
     /// Where a running node listens for `ctl`.
@@ -85,7 +83,12 @@ impl Entry {
     /// None for a copy, which may still name the file of its original.
     pub fn imported_file(&self) -> Option<PathBuf> {
         let home = self.home.as_ref().filter(|_| self.standing == Standing::Settled)?;
-        Some(home.metadata().ok()?.original?.path)
+        Some(original::resolve(&home.metadata().ok()?.original?.path))
+    }
+
+    /// Whether this may be a copy that somebody only keeps. A directory that is configured by hand has no record.
+    pub(super) fn is_spare(&self) -> bool {
+        self.standing == Standing::Displaced || self.state == State::ByHand && self.socket.is_none()
     }
 
     /// Whether these are two entries with the same node's identity.
@@ -123,7 +126,6 @@ impl Entry {
 /// The inventory as seen from the `named` directories, or without any from the working directory.
 pub(crate) fn inventory(named: &[PathBuf]) -> Vec<Entry> {
     let mut all = processes_and_services();
-    let in_use = Vec::from_iter(all.iter().filter_map(|entry| entry.home.clone()));
     let here = std::env::current_dir().ok().filter(|_| named.is_empty());
     if let Some(here) = &here {
         add_surroundings(&mut all, here);
@@ -134,8 +136,7 @@ pub(crate) fn inventory(named: &[PathBuf]) -> Vec<Entry> {
     let is_service_by_hand = Path::new("/etc/packmaster/packmaster.toml").exists();
     let far = if is_service_by_hand { Distance::Host } else { Distance::Unused };
     PACKAGED.iter().for_each(|path| add_if_ours(&mut all, path.as_ref(), far));
-    note_copies(&mut all, &in_use);
-    end_unmarked_originals(&mut all);
+    note_copies(&mut all);
     follow_replacements(&mut all);
     for entry in &mut all {
         if here
@@ -150,9 +151,6 @@ pub(crate) fn inventory(named: &[PathBuf]) -> Vec<Entry> {
         entry.role = entry.role.or_else(|| unit?.runs_proxy().then_some(Role::Proxy));
     }
     kinship::number_clusters(&mut all);
-    if let Some(here) = &here {
-        prefer_twins_in_place(&mut all, here);
-    }
     all.sort_by_key(|entry| entry.distance);
     all
 }
@@ -163,24 +161,29 @@ fn add_surroundings(all: &mut Vec<Entry>, here: &Path) {
     for path in inside.chain(here.ancestors().map(Path::to_owned)).filter(|path| !path.is_file()) {
         add_if_ours(all, &path, Distance::Here);
     }
+    // The markers of a site that was moved or copied name the place from which its directory has come.
+    let near = all.iter().filter(|entry| entry.distance == Distance::Here);
+    let left =
+        Vec::from_iter(near.filter_map(|entry| Records::read(entry.home.as_ref()?).former_place));
     for place in here.ancestors() {
-        let distance = if place == here { Distance::Here } else { Distance::Host };
-        for marked in marked_in(place) {
-            match marked {
-                Marked::Own(path) if place == here => {
-                    EnrolmentDirectory::new(&path)
-                        .into_iter()
-                        .for_each(|home| _ = entry_of(all, home, distance));
-                }
-                Marked::Own(path) if path.exists() => add_if_ours(all, &path, distance),
-                Marked::Own(_) => {}
+        for marker in database_markers_in(place) {
+            let Ok(home) = EnrolmentDirectory::new(&marker.data) else { continue };
+            if left.iter().any(|former| former.is_same(&home)) {
+                continue;
+            }
+            if marker.is_copied() {
                 // Also below a copied site, no command may fall back to the original.
-                Marked::OfOriginal(path) => all.push(Entry {
+                let marked_original = Some(marker.data);
+                all.push(Entry {
                     state: State::Ended,
                     distance: Distance::Here,
-                    marked_original: Some(path),
+                    marked_original,
                     ..Entry::default()
-                }),
+                });
+            } else if place == here {
+                entry_of(all, home, Distance::Here);
+            } else if marker.data.exists() {
+                add_if_ours(all, &marker.data, Distance::Host);
             }
         }
     }
@@ -201,7 +204,7 @@ fn add_if_ours(all: &mut Vec<Entry>, path: &Path, distance: Distance) {
 }
 
 /// Sets `standing`. The original of a copy that has run is added, so that the copy is not the host's only node.
-fn note_copies(all: &mut Vec<Entry>, in_use: &[EnrolmentDirectory]) {
+fn note_copies(all: &mut Vec<Entry>) {
     for index in 0..all.len() {
         let Some(home) = all[index].home.clone() else { continue };
         if Records::read(&home).former_place.is_some() {
@@ -211,30 +214,9 @@ fn note_copies(all: &mut Vec<Entry>, in_use: &[EnrolmentDirectory]) {
             }
             continue;
         }
-        for original in copy::originals_of(&home, in_use) {
+        if let Some(original) = copy::original_of_running(&home) {
             all[index].standing = Standing::Copy;
             entry_of(all, original, Distance::Host);
-        }
-    }
-}
-
-/// An original on a read-only or full disk has no marker, but its copy has recorded the replacement.
-fn end_unmarked_originals(all: &mut [Entry]) {
-    let homes =
-        Vec::from_iter(all.iter().filter(|it| it.is_current()).filter_map(|it| it.home.clone()));
-    for entry in all.iter_mut().filter(|it| it.state == State::Complete && it.socket.is_none()) {
-        let Some(own) = entry.home.as_ref().filter(|_| entry.standing == Standing::Settled) else {
-            continue;
-        };
-        let has_replaced = |other: &&EnrolmentDirectory| {
-            Records::read(other).answer == Some(Answer::ReplacesOriginal)
-                && other.is_copy_of(own)
-                && copy::has_left(other, own)
-                && !copy::has_left(own, other)
-        };
-        entry.replacement = homes.iter().find(has_replaced).cloned();
-        if entry.replacement.is_some() {
-            entry.state = State::Ended;
         }
     }
 }
@@ -243,30 +225,10 @@ fn end_unmarked_originals(all: &mut [Entry]) {
 fn follow_replacements(all: &mut Vec<Entry>) {
     let replacement_of = |entry: &Entry| {
         let own = entry.home.as_ref().filter(|_| entry.state == State::Ended)?;
-        let copy = entry.replacement.clone().or_else(|| own.replacement())?;
-        let has_replaced = Records::read(&copy).answer == Some(Answer::ReplacesOriginal);
-        (has_replaced && copy.is_copy_of(own)).then_some((copy, entry.distance))
+        own.replacement().filter(|copy| copy.is_copy_of(own)).map(|copy| (copy, entry.distance))
     };
     for (copy, distance) in Vec::from_iter(all.iter().filter_map(replacement_of)) {
         entry_of(all, copy, distance);
-    }
-}
-
-/// A copy that has run under 0.6.0 names the file of its original, and has left a marker beside that file.
-fn prefer_twins_in_place(all: &mut [Entry], here: &Path) {
-    let is_in_place = |entry: &Entry| {
-        let path = entry.home.as_ref().and_then(|home| home.path().canonicalize().ok());
-        path.is_some_and(|path| path.starts_with(here) || here.starts_with(path))
-    };
-    for index in 0..all.len() {
-        let entry = &all[index];
-        let is_meant = |twin: &Entry| {
-            twin.is_current() && twin.standing == Standing::Settled && is_in_place(twin)
-        };
-        if !is_in_place(entry) && all.iter().any(|other| other.is_twin_of(entry) && is_meant(other))
-        {
-            all[index].distance = entry.distance.max(Distance::Host);
-        }
     }
 }
 

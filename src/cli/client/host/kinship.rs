@@ -67,18 +67,13 @@ pub(super) fn number_clusters(all: &mut [Entry]) {
 fn separate_twins(all: &mut [Entry]) {
     for index in 0..all.len() {
         let entry = &all[index];
-        let mut twins = all.iter().filter(|other| other.is_twin_of(entry));
-        let is_apart =
-            entry.standing != Standing::Settled || twins.any(|twin| rank(twin) >= rank(entry));
+        let is_rival = |other: &Entry| {
+            other.is_twin_of(entry)
+                && other.is_current()
+                && other.standing == Standing::Settled
+                && !other.is_spare()
+        };
+        let is_apart = entry.standing != Standing::Settled || all.iter().any(is_rival);
         all[index].cluster = if is_apart { all.len() + index } else { entry.family };
     }
-}
-
-/// The twin with the greatest rank is the original. A directory that is configured by hand has no record of a copy.
-fn rank(twin: &Entry) -> (bool, bool, bool) {
-    (
-        twin.is_current(),
-        twin.standing == Standing::Settled,
-        twin.state == State::ByHand && twin.socket.is_some(),
-    )
 }

@@ -12,10 +12,10 @@ use packmaster_core::control::ARCHIVE_URL;
 use packmaster_core::next_step::quoted;
 use packmaster_core::storage::task::RECOVERING;
 use packmaster_proto::admin::{TakeBackArchive, admin_request};
+use packmaster_server::enrolment::copy;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::enrolment::kind::DirectoryKind;
 use packmaster_server::enrolment::records::{Answer, Records};
-use packmaster_server::enrolment::{copy, twin};
 
 use crate::client::host::{self, Purpose};
 use crate::client::{Client, Failure, refused};
@@ -34,14 +34,14 @@ its data and its other settings, but not the files from before its last pack. A 
 clients must connect again.
 Example: packmaster ctl copy new-database --data staging/site.packmaster")]
     NewDatabase {
-        /// Do it although this host has no original, as for a copy from another host
+        /// Do it although the directory is at its recorded path, as for a copy from another host
         #[arg(long)]
         from_another_host: bool,
     },
-    /// Let the copy take the place of its original, which then no longer starts
+    /// Say that a directory has moved: it takes the place of its original, which then no longer starts
     #[command(after_help = "\
-This is refused while the original runs, or unless the copy is known to have all its commits. An original that is gone \
-is not compared. The original's files stay, and its service moves to the copy.
+This is refused while the original runs, or unless the copy is known to have all its commits. Only the path at \
+which the directory has last run is examined. The original's files stay, and its service moves to the copy.
 Examples: packmaster ctl copy replace-original --data /mnt/new/site.packmaster
           packmaster ctl copy replace-original --data /mnt/new --mount-on /var/lib/packmaster")]
     ReplaceOriginal {
@@ -76,7 +76,7 @@ pub(in crate::ctl) fn run(
             client.nodes().is_empty(),
             "this command works in a directory of this host: name that with --data"
         );
-        let home = host::find_directory(data, Purpose::Node)?;
+        let home = host::find_directory(data, Purpose::Start)?;
         DirectoryKind::of(&home).refuse_if_unusable(&home)?;
         Ok(home)
     };
@@ -120,39 +120,43 @@ fn make_new_database(
     deadline: Instant,
 ) -> Result<String> {
     let path = shown(home);
-    let originals = host::originals_of(home);
     let records = Records::read(home);
+    let original = records.recorded_original();
     if !records.is_new_database_ordered {
-        if records.answer == Some(Answer::NewDatabase) {
-            return Ok(format!("{path} is a database of its own already."));
+        let anyway = command_line_with_flag("--from-another-host");
+        if records.answer() == Some(Answer::NewDatabase) && !is_from_another_host {
+            return Ok(format!(
+                "{path} is a database of its own already. Only if it was copied from another host since: {anyway}"
+            ));
         }
+        ensure!(home.is_node(), "a second proxy needs an invitation: packmaster invite --proxy");
         ensure!(
             !copy::has_other_members(home),
             "{path} has one of several members, and only a single node can become a new database. {}",
-            copy::staging_advice(originals.first().unwrap_or(home).path())
+            copy::staging_advice(original.as_ref().unwrap_or(home).path())
         );
         ensure!(
-            is_from_another_host || !originals.is_empty() || records.awaits_answer(),
-            "{path} is not a copy of a directory of this host, so it may be the original. As a new database, it would \
-             lose its proxies and its archive. Only if it was copied from another host: {}",
-            command_line_with_flag("--from-another-host")
+            is_from_another_host || original.is_some(),
+            "{path} has last run at this path, so it may be the original. As a new database, it would lose its \
+             proxies and its archive. Only if it was copied from another host: {anyway}"
         );
-        copy::record_place(home, &originals)?;
+        original.iter().try_for_each(|original| copy::refuse_shared_data_file(home, original))?;
     }
     let lock = copy::lock(home);
+    // A node that was moved while it runs, or runs in a container, is no copy.
+    ensure!(lock.is_ok() || records.former_place.is_none(), "a node runs in {path}: stop it first");
     let mut text =
         format!("{path} is now a database of its own, with a new CA. {}", what_is_dropped(home));
     if home.path().join(RECOVERING).exists() {
         text += "\nIts node had found damage, so it may lack the last commits of the original.";
     }
     copy::order_new_database(home)?;
-    twin::remove_records_of(home, &originals);
     match lock {
         Ok(lock) => {
-            if let Some(port) = copy::leave_addresses_of(&originals, home, &lock)? {
-                text += &format!(
-                    "\nIt had the address of its original. Serve it on another one, such as --port {port}"
-                );
+            if let Some(original) = &original
+                && let Some(port) = copy::leave_addresses_of(original, home, &lock)?
+            {
+                text += &format!("\nIt had the address of its original. It now has --port {port}");
             }
             copy::become_new_database(home, &lock)?;
         }

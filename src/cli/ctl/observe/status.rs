@@ -57,8 +57,8 @@ pub(in crate::ctl) fn report_local_services(
             return Err(Failure::Unreachable(why + &host::list(&nodes, |_| None)));
         }
     };
-    let stopped = Vec::from_iter(meant.iter().filter(|entry| entry.pid.is_none()).cloned());
-    let stopped = host::describe_stopped(&stopped, &all);
+    let stopped =
+        Vec::from_iter(meant.iter().filter(|entry| entry.pid.is_none()).map(host::describe));
     let mut proxies = local_proxies();
     let pids = Vec::from_iter(meant.iter().filter_map(|entry| Some(entry.pid?.as_raw_pid())));
     proxies.retain(|proxy| pids.contains(&proxy.pid.cast_signed()));

@@ -38,7 +38,7 @@ use packmaster_server::config::OutputFormat;
 use packmaster_server::disk::HashBehind;
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::errln;
-use packmaster_server::system::wall_us;
+use packmaster_server::system::{parent, wall_us};
 use part::PartialBackupFile;
 use prost::Message;
 use retention::Retention;
@@ -110,11 +110,12 @@ struct WantedStateArgs {
 pub(in crate::ctl) fn run(
     client: &Client,
     args: &Args,
-    output: OutputFormat,
+    options: &crate::ctl::options::Options,
 ) -> Result<CtlOutput, Failure> {
     args.state.at.refuse_if_clocks_disagree(client)?;
+    refuse_guess_among_other_backups(client, &args.dest, options)?;
     let transfer = BackupTransfer::new(client, args.state);
-    let answer = write_backup(client, &transfer, args, output);
+    let answer = write_backup(client, &transfer, args, options.output);
     if args.state.at.requested_moment().is_none() && !args.state.allow_stale {
         // The notices only update the status, so a failure is ignored.
         if answer.is_ok() {
@@ -124,6 +125,33 @@ pub(in crate::ctl) fn run(
         }
     }
     answer
+}
+
+/// While production is stopped, a job that names no database would reach staging, and make it the newest backup.
+fn refuse_guess_among_other_backups(
+    client: &Client,
+    dest: &Path,
+    options: &crate::ctl::options::Options,
+) -> Result<(), Failure> {
+    let dir = if dest.is_dir() { dest } else { parent(dest) };
+    let names = rotation::list_file_names(dir).unwrap_or_default();
+    let mut tagged =
+        names.iter().filter_map(|name| Some((name, name::cluster_id_in_name(name)?))).peekable();
+    if dest == Path::new(STDOUT_DESTINATION)
+        || tagged.peek().is_none()
+        || !options.has_guessed(client)
+    {
+        return Ok(());
+    }
+    let status = client.status()?;
+    let own = status.cluster_id.as_deref().unwrap_or_default();
+    let Some((other, _)) = tagged.find(|(_, id)| !own.starts_with(id)) else { return Ok(()) };
+    let data = quoted(status.own_node().and_then(|node| node.data_dir.as_deref()).unwrap_or("DIR"));
+    Err(refused(format!(
+        "nothing names a database, and {} is the backup of another one than the one that runs in {data}. Start the \
+         database that you mean, and name it with --data",
+        dir.join(other).display()
+    )))
 }
 
 fn write_backup(

@@ -4,13 +4,13 @@
 use std::path::Path;
 
 use packmaster_core::admin::render::shell::{printable, quoted};
-use packmaster_core::storage::task::{CURRENT, FIRST};
-use packmaster_server::enrolment::commits::FileEnds;
+use packmaster_core::storage::task::CURRENT;
+use packmaster_server::enrolment::database_mark::DatabaseMark;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::enrolment::kind::{DirectoryKind, End};
-use packmaster_server::enrolment::markers::Marked;
-use packmaster_server::node::datadir::import_mark::{EarlierImport, earlier_imports};
-use packmaster_server::system::{is_same_file, parent};
+use packmaster_server::enrolment::markers::{Marker, MarkerKind};
+use packmaster_server::enrolment::original::{is_dead_link, resolve};
+use packmaster_server::system::{parent, quoted_path};
 
 const AFTER_LEAVE: &str = "Replicate the file that `packmaster leave` has written";
 
@@ -40,48 +40,29 @@ fn of_ended_node(file: &Path) -> Option<String> {
 }
 
 fn of_imported_file(file: &Path) -> Option<String> {
-    let imports = earlier_imports(file, file).into_iter();
-    let mut imports = imports.filter(|it| is_same_file(&it.imported_file, file));
-    imports.find_map(|import| {
-        let marker = quoted(&import.marker.path.to_string_lossy());
-        let why = what_became_of(&import)?;
-        // A forgotten job such as `durus -p --file` changes the file, and so does a stock server after a trial.
-        Some(if import.is_unchanged {
-            format!("is no longer the database: {why}. To copy the old file on purpose: rm {marker}")
-        } else {
-            format!(
-                "may no longer be the database: {why}. The file has changed too. Only if your applications use the \
-                 file: rm {marker}"
-            )
-        })
-    })
-}
-
-/// None if the node has not committed, or if its directory is gone.
-fn what_became_of(import: &EarlierImport) -> Option<String> {
-    let Marked::Own(data) = import.marker.meaning() else {
-        return None;
-    };
-    let home = EnrolmentDirectory::new(&data).ok()?;
-    let imported_len = import.imported_file.metadata().ok()?.len();
-    let known_len = if import.is_unchanged { imported_len } else { 0 };
+    let mark = DatabaseMark::new(file, Some(file), None);
+    let is_of_path =
+        |marker: &Marker| marker.file().is_some_and(|path| resolve(&path) == resolve(file));
+    let mut markers = mark.found();
+    markers.retain(|marker| marker.kind == MarkerKind::Imported && is_of_path(marker));
+    let marker = markers.first()?;
+    let paths = Vec::from_iter(markers.iter().map(|marker| quoted_path(&marker.path))).join(" ");
     let [directory, live] =
-        [&data, &data.join(CURRENT)].map(|path| quoted(&path.to_string_lossy()));
-    if matches!(DirectoryKind::of(&home), DirectoryKind::Ended(End::Left)) {
+        [&marker.data, &marker.data.join(CURRENT)].map(|path| quoted_path(path));
+    let why = if matches!(
+        DirectoryKind::of(&EnrolmentDirectory::new(&marker.data).ok()?),
+        DirectoryKind::Ended(End::Left)
+    ) {
         // The file that `leave` has written may have got the old name.
-        let why =
-            format!("it was imported into {directory}, and that node has left. {AFTER_LEAVE}");
-        return import.is_unchanged.then_some(why);
-    }
-    let commits = match data.join(CURRENT).read_link() {
-        Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {
-            "which this user cannot read, and which has all later commits"
-        }
-        Ok(current) if current != Path::new(FIRST) => "which has all later commits",
-        Ok(_) if FileEnds::read(&home).has_change_after(known_len) => "which has later commits",
-        _ => return None,
+        (mark.is_unchanged_since(marker) || is_dead_link(&resolve(file)))
+            .then_some(format!("That node has left. {AFTER_LEAVE}"))?
+    } else {
+        format!("As that directory's owner, replicate it with -s {live}")
     };
+    let way_back =
+        file.exists().then(|| format!(". Only if your applications use the file: rm {paths}"));
     Some(format!(
-        "it was imported into {directory}, {commits}. As that directory's owner, replicate it with -s {live}"
+        "is no longer the database: it was imported into {directory}. {why}{}",
+        way_back.unwrap_or_default()
     ))
 }

@@ -62,6 +62,12 @@ impl LocalFileSource {
                 Err(error) if error.kind() == ErrorKind::NotFound && may_reappear() => {
                     sleep(Duration::from_millis(5));
                 }
+                Err(_)
+                    if let Some(notice) =
+                        self.obsolete_notice().filter(|_| self.path.is_symlink()) =>
+                {
+                    return Err(SourceError::Refused(notice));
+                }
                 opened => return opened.map_err(|error| source_error_from_io(&self.path, &error)),
             }
         }

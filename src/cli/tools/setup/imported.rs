@@ -1,98 +1,73 @@
-//! Keeps `serve` from serving old data because a command differs a little from the first one.
+//! Keeps `serve` from creating a second database, or serving old data, where a node has been.
 
 use std::path::Path;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use packmaster_core::datadir::rescue::known_state;
 use packmaster_core::raft::RaftLog;
-use packmaster_core::storage::task::CURRENT;
+use packmaster_core::storage::task::{CURRENT, FIRST};
 use packmaster_server::disk::last::LastTransaction;
 use packmaster_server::disk::posix::PosixDisk;
+use packmaster_server::enrolment::database_mark::{DatabaseMark, LOST_DISK_ADVICE, has_data};
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::enrolment::kind::{DirectoryKind, End};
-use packmaster_server::enrolment::markers::Marked;
-use packmaster_server::enrolment::original::ImportedFileStamp;
-use packmaster_server::errln;
-use packmaster_server::node::datadir::import_mark::{EarlierImport, earlier_imports};
-use packmaster_server::node::datadir::prepare::FIRST;
-use packmaster_server::system::free_path_beside;
+use packmaster_server::enrolment::markers::Marker;
+use packmaster_server::enrolment::original::{self, ImportedFileStamp};
+use packmaster_server::node::peers::former_members;
 
-use super::empty::LOST_DISK_ADVICE;
-use super::{has_database, quoted_path};
-use crate::client::host;
+use super::{ports, quoted_path};
 use crate::tools::{open_read_only, own_command_replacing};
 
-/// The `mv` command that renames the directory out of the way, and keeps its files.
-pub(super) fn move_directory_command(home: &EnrolmentDirectory) -> String {
-    let free = free_path_beside(home.path(), ".old");
-    format!("mv {} {}", quoted_path(home.path()), quoted_path(&free))
-}
-
-/// Checks for earlier imports of `file`, before it is imported into `home` or, without `home`, served as it is. With
-/// `is_deliberate`, an import into another directory only causes a warning.
-pub(super) fn check_earlier_imports(
+/// Refuses to serve `file`, or an empty database, in place of one that a marker names. `second_port` is the port of a
+/// database that is meant to run beside an intact one.
+pub(super) fn refuse_if_marked(
     file: &Path,
-    home: Option<&EnrolmentDirectory>,
-    is_deliberate: bool,
+    home: &EnrolmentDirectory,
+    second_port: Option<u16>,
 ) -> Result<()> {
-    for earlier in earlier_imports(file, home.map_or(file, EnrolmentDirectory::path)) {
-        let other = EnrolmentDirectory::new(earlier.marker.meaning().directory())?;
-        let kind = DirectoryKind::of(&other);
-        let has_left = matches!(kind, DirectoryKind::Ended(End::Left));
-        if !earlier.is_unchanged && has_left {
-            continue;
+    let mark = DatabaseMark::new(home.path(), Some(file), None);
+    let is_database = ImportedFileStamp::of(file).is_some();
+    let mut obstacles = Vec::new();
+    for marker in mark.found() {
+        let other = EnrolmentDirectory::new(&marker.data)?;
+        other.check_access()?;
+        let is_beside = second_port.is_some_and(|port| {
+            has_data(other.path()) && !ports::client_ports(&other).contains(&port)
+        });
+        let is_file_of_leave =
+            has_left(&marker) && is_database && !mark.is_unchanged_since(&marker);
+        if !is_file_of_leave && (!is_beside || original::is_dead_link(&original::resolve(file))) {
+            obstacles.push(marker);
         }
-        if earlier.is_unchanged && !is_deliberate {
-            other.check_access()?;
-        }
-        let text = format!(
-            "{} was imported into {}, and {} all commits since. {}",
-            earlier.imported_file.display(),
-            other.path().display(),
-            if earlier.is_unchanged { "lacks" } else { "may lack" },
-            where_current_data_is(&earlier, &other, &kind)
-        );
-        let is_same_home = home.is_some_and(|home| home.path() == other.path());
-        // Without the file and without that directory, this would be an empty database in place of a lost one.
-        let replaces_lost = !file.exists() && !has_database(other.path()) && !has_left;
-        if earlier.is_unchanged && (is_same_home || !is_deliberate || replaces_lost) {
-            let purpose = if file.exists() {
-                "use the old file on purpose"
-            } else {
-                "start over with an empty database"
-            };
-            bail!("{text}\nTo {purpose}: rm {}", quoted_path(&earlier.marker.path));
-        }
-        errln!("warning: {text}");
     }
-    Ok(())
+    let way_to = |marker: &Marker| {
+        if has_left(marker) {
+            return "That node has left: serve the file that `packmaster leave` has written."
+                .to_owned();
+        }
+        let file = quoted_path(&marker.file().unwrap_or(file.to_owned()));
+        let options = format!("--file {file} --data {}", quoted_path(&marker.data));
+        format!("To serve it: {}", own_command_replacing(&["--file", "--data"], &options))
+    };
+    mark.refusal(&obstacles, way_to).map_or(Ok(()), |why| bail!(why))
 }
 
-fn where_current_data_is(
-    earlier: &EarlierImport,
-    home: &EnrolmentDirectory,
-    kind: &DirectoryKind,
-) -> String {
-    match (kind, earlier.marker.meaning()) {
-        (DirectoryKind::Ended(End::Left), _) => {
-            return "Those commits are in the file that `packmaster leave` has written.".to_owned();
-        }
-        (_, Marked::OfOriginal(original)) => {
-            return format!("Also, {}", host::copied_marker_notice(&original));
-        }
-        (_, Marked::Own(_)) => {}
-    }
-    if !has_database(home.path()) {
-        return format!(
-            "That directory is missing or empty: mount its disk, or put it back.\n{LOST_DISK_ADVICE}"
-        );
-    }
-    let options = format!(
-        "--file {} --data {}",
-        quoted_path(&earlier.imported_file),
-        quoted_path(home.path())
-    );
-    format!("To serve the current data: {}", own_command_replacing(&["--file", "--data"], &options))
+fn has_left(marker: &Marker) -> bool {
+    EnrolmentDirectory::new(&marker.data)
+        .is_ok_and(|home| matches!(DirectoryKind::of(&home), DirectoryKind::Ended(End::Left)))
+}
+
+/// Refuses if the members of a cluster still look for a node on this peer port. Takes a few seconds otherwise.
+pub(super) fn listen_for_old_members(port: u16, home: &EnrolmentDirectory) -> Result<()> {
+    let caller = former_members::listen(port).context("cannot listen for former members")?;
+    let Some(caller) = caller else { return Ok(()) };
+    bail!(
+        "no new database is created, because a member of an existing cluster seems to have run here: a node, proxy \
+         or `ctl` at {caller} connects to port {port}. If {} was its data directory, mount its disk, or put it \
+         back.\n{LOST_DISK_ADVICE}\nTo create a new cluster on purpose, stop the nodes and proxies of the old \
+         cluster, or choose another port with --port or --peer.",
+        home.path().display()
+    )
 }
 
 /// Refuses to import a node's own data file, which would fork its database. With another `--data` it is allowed, and
@@ -120,19 +95,6 @@ pub(super) fn refuse_node_data_file(
     Ok(())
 }
 
-/// Whether `file` is the one that was imported into `home`. The two may have been moved or copied together.
-pub(super) fn is_the_imported_file(
-    original: &ImportedFileStamp,
-    file: &Path,
-    home: &EnrolmentDirectory,
-) -> bool {
-    let is_other_file =
-        original.path.canonicalize().is_ok_and(|then| file.canonicalize().ok() != Some(then))
-            && ImportedFileStamp::of(file).is_none_or(|now| !now.is_same_version(original));
-    original.path.file_name() == file.file_name()
-        && (!is_other_file || file.with_extension("packmaster") == home.path())
-}
-
 /// Refuses a stale copy: a first start failed after its import, and stock Durus has changed the file since.
 pub(super) fn refuse_stale_unserved_import(file: &Path, home: &EnrolmentDirectory) -> Result<()> {
     let note = home.metadata()?;
@@ -144,7 +106,7 @@ pub(super) fn refuse_stale_unserved_import(file: &Path, home: &EnrolmentDirector
          this command after you run: {}",
         file.display(),
         home.path().display(),
-        move_directory_command(home)
+        DatabaseMark::set_aside_command(home)
     );
     Ok(())
 }

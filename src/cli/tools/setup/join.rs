@@ -28,7 +28,7 @@ use packmaster_server::{errln, outln, proxy};
 use super::addresses::AddressOptions;
 use super::{
     check_addresses, check_service_conflicts, claim_to_start, directories_to_be_created,
-    exit_code_advising_root, exit_code_of, has_database, imported, quoted_path,
+    exit_code_advising_root, exit_code_of, has_database, imported, ports, quoted_path,
     refuse_unusable_directory, remove_unused_new_dirs, service, write_node_config,
 };
 use crate::client::host::{self, Purpose};
@@ -171,6 +171,18 @@ fn set_up_and_start_proxy(
         let host = args.host.as_deref().unwrap_or(LOOPBACK);
         listen.push(format_host_port(host, args.port.unwrap_or(DURUS_PORT)));
     }
+    refuse_unusable_directory(home)?;
+    if listen.is_empty() && !home.configuration().exists() {
+        let taken = ports::taken_beside(home)?;
+        let addresses = |port| vec![format_host_port(LOOPBACK, port)];
+        let free = || {
+            address::first_free_port(
+                address::PROXY_PORTS.filter(|port| !taken.contains(port)),
+                addresses,
+            )
+        };
+        listen.extend(taken.contains(&DURUS_PORT).then(|| format_host_port(LOOPBACK, free())));
+    }
     if args.service || SystemdUnit::find_for_directory(home).is_some() {
         claim_to_start(home, args.service)?;
     } else {
@@ -218,6 +230,7 @@ fn set_up_and_start_node(
          directory with --data",
         home.path().display()
     );
+    let taken = if is_new && args.port.is_none() { ports::taken_beside(home)? } else { Vec::new() };
     let lock = claim_to_start(home, args.service)?;
     if let Some(original) = home.metadata()?.original
         && lock.is_some()
@@ -225,7 +238,7 @@ fn set_up_and_start_node(
         imported::refuse_stale_unserved_import(&original.path, home)?;
     }
     if let Some(token) = token.filter(|token| !has_redeemed(home, token)) {
-        let peer = if is_new { planned_peer_address(token, args) } else { None };
+        let peer = if is_new { planned_peer_address(token, args, &taken) } else { None };
         redeem_for_address(home, token, peer.unwrap_or_default())?;
     }
     let raw = match token {
@@ -245,7 +258,7 @@ fn set_up_and_start_node(
          backup as guides/backup.md describes",
         home.path().display()
     );
-    let raw = with_listen_addresses(raw, args)?;
+    let raw = with_listen_addresses(raw, args, &taken)?;
     if is_new {
         ensure_peer_port_is_free(&raw)?;
     }
@@ -267,11 +280,11 @@ fn set_up_and_start_node(
 }
 
 /// The address at which the members will reach a new node. None if a later check refuses the options anyway.
-fn planned_peer_address(token: &Token, args: &Args) -> Option<String> {
+fn planned_peer_address(token: &Token, args: &Args, taken: &[u16]) -> Option<String> {
     let own_ip = token.addresses.iter().find_map(|inviter| address::own_ip_towards(inviter));
     let advertise = own_ip.map(|ip| ip.to_string());
     let raw = RawConfig { join: Some(Vec::new()), advertise, ..RawConfig::default() };
-    let raw = with_listen_addresses(raw, args).ok()?;
+    let raw = with_listen_addresses(raw, args, taken).ok()?;
     ensure_peer_port_is_free(&raw).ok()?;
     advertised_address(raw.listen.peer.as_ref()?, raw.advertise.as_deref())
 }
@@ -306,7 +319,7 @@ fn warn_of_shared_host(home: &EnrolmentDirectory) -> Result<()> {
 }
 
 /// Chooses the addresses of a new node. Those of an existing one change only with an option.
-fn with_listen_addresses(mut raw: RawConfig, args: &Args) -> Result<RawConfig> {
+fn with_listen_addresses(mut raw: RawConfig, args: &Args, taken: &[u16]) -> Result<RawConfig> {
     if raw.join.is_none() && (args.host.is_some() || args.port.is_some()) {
         change_client_address_of_first_node(&mut raw, args);
     }
@@ -328,7 +341,10 @@ fn with_listen_addresses(mut raw: RawConfig, args: &Args) -> Result<RawConfig> {
         let present_port = present.map(|(_, port)| port);
         let port = args.port.or(present_port);
         let port = port.unwrap_or_else(|| {
-            address::first_free_port(address::NODE_PORTS, |port| addresses(port).into())
+            address::first_free_port(
+                address::NODE_PORTS.filter(|port| !taken.contains(port)),
+                |port| addresses(port).into(),
+            )
         });
         let [durus, peer, http] = addresses(port);
         raw.listen.durus = Some(OneOrMore(vec![durus]));

@@ -18,12 +18,14 @@ use packmaster_core::storage::view::FilePrefix;
 use packmaster_proto::admin::RemoveMember;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_server::disk::posix::PosixDisk;
-use packmaster_server::enrolment::creation_mark::CreationMark;
+use packmaster_server::disk::private::sync_dir;
+use packmaster_server::enrolment::database_mark::DatabaseMark;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::enrolment::kind::{DirectoryKind, End, Standing};
-use packmaster_server::enrolment::{copy, mount_mark};
-use packmaster_server::node::datadir::import_mark::earlier_imports;
-use packmaster_server::system::{user_name, with_suffix};
+use packmaster_server::enrolment::markers::MarkerKind;
+use packmaster_server::enrolment::records::Records;
+use packmaster_server::enrolment::{copy, mount_mark, original};
+use packmaster_server::system::{parent, user_name, with_suffix};
 use packmaster_server::{errln, outln};
 
 use super::leftovers::Leftovers;
@@ -48,7 +50,7 @@ The node stops, and does not start again by mistake. Its directory stays. The fi
 is packed.
 Example: packmaster leave site-stock.durus")]
 pub struct Args {
-    /// The new file [default: CLUSTER-stock.durus, next to the directory of the node]
+    /// The new file; it may be the dead link that `serve` has left [default: CLUSTER-stock.durus, next to the directory of the node]
     file: Option<PathBuf>,
     /// The directory of the node [default: the node of the current directory, or else the only one of this host]
     #[arg(long, value_name = "DIR")]
@@ -68,7 +70,13 @@ fn dissolve_cluster_and_export(args: &Args) -> Result<()> {
     let raw = home.read_node()?;
     let usual = || home.path().with_file_name(format!("{}-stock.durus", raw.cluster));
     let file = args.file.clone().unwrap_or_else(usual);
-    check_new_file_path(&file)?;
+    let imported = home.metadata()?.original;
+    let is_old_path =
+        imported.as_ref().is_some_and(|it| original::resolve(&it.path) == original::resolve(&file));
+    let file = if is_old_path { original::resolve(&file) } else { file };
+    if !(is_old_path && original::is_dead_link(&file)) {
+        check_new_file_path(&file)?;
+    }
     tempfile::tempfile_in(split_dir_and_name(&file)?.0)
         .with_context(|| format!("cannot write {}: name another file", file.display()))?;
     let mut leftovers = Leftovers::load_saved(&home);
@@ -89,24 +97,21 @@ fn dissolve_cluster_and_export(args: &Args) -> Result<()> {
          command, or run `packmaster leave` on another host",
         raw.node
     );
-    let described = export_and_verify(&home.path().join(CURRENT), &file)?;
+    let (new, described) = export_beside(&home, &file)?;
     // The stock server will run as the user who ran it before, or else as the node's user.
-    let imported = home.metadata()?.original.and_then(|original| original.path.metadata().ok());
+    let imported = imported.and_then(|original| original.metadata());
     let has_stock_owner = imported.is_some();
     let owner = imported.map_or_else(|| home.path().metadata(), Ok)?;
     if rustix::process::geteuid().is_root() {
-        std::os::unix::fs::chown(&file, Some(owner.uid()), Some(owner.gid()))?;
+        std::os::unix::fs::chown(&new, Some(owner.uid()), Some(owner.gid()))?;
     }
-    // If the new file has the name of the imported file, remove the marker file of that import.
-    let imports = earlier_imports(&file, home.path());
-    for earlier in imports.iter().filter(|earlier| earlier.marker.data == home.path()) {
-        let _ = std::fs::remove_file(&earlier.marker.path);
-    }
-    let original = home.metadata()?.original;
+    std::fs::rename(new, &file)?;
+    sync_dir(parent(&file))?;
     std::fs::rename(home.configuration(), home.left())?;
-    packmaster_server::disk::private::sync_dir(home.path())?;
-    if let Some(original) = original {
-        CreationMark::of_file(&original.path, home.path()).remove();
+    sync_dir(home.path())?;
+    // The marker of an import stays as long as it guards a stale file.
+    if let Some(mark) = DatabaseMark::of_served(&home) {
+        mark.remove(|marker| marker.kind == MarkerKind::Created);
     }
     mount_mark::remove_marker(home.path());
     outln!(
@@ -140,13 +145,9 @@ fn refuse_unless_database(home: &EnrolmentDirectory) -> Result<()> {
             end.notice(home)
         ),
         DirectoryKind::Enrolled(Standing::Displaced)
-            if let Some(original) = host::originals_of(home).first() =>
+            if let Some(former) = Records::read(home).former_place =>
         {
-            bail!(
-                "{}, and may lack commits. To end the original, run this command there.\n{}",
-                copy::notice(home, original),
-                copy::answer_commands(home)
-            )
+            bail!(copy::displaced_notice(home, &former))
         }
         DirectoryKind::Enrolled(_)
         | DirectoryKind::Ended(End::Left)
@@ -178,15 +179,23 @@ fn other_members(node: &RunningNode) -> Vec<&NodeStatus> {
 
 /// Writes the file once while the cluster still runs, so that whatever can fail does so now.
 fn run_trial_export(home: &EnrolmentDirectory, file: &Path) -> Result<()> {
-    let trial = with_suffix(file, ".trial");
-    // An interrupted command may have left the trial file behind.
-    let _ = std::fs::remove_file(&trial);
-    let written = export_and_verify(&home.path().join(CURRENT), &trial);
-    let _ = std::fs::remove_file(&trial);
-    let file = file.display();
-    written.map(drop).with_context(|| {
-        format!("the cluster continues to run, since its data cannot be exported to {file}")
-    })
+    let why = || {
+        format!(
+            "the cluster continues to run, since its data cannot be exported to {}",
+            file.display()
+        )
+    };
+    Ok(std::fs::remove_file(export_beside(home, file).with_context(why)?.0)?)
+}
+
+/// Returns the path of a verified export beside `file`, and its description.
+fn export_beside(home: &EnrolmentDirectory, file: &Path) -> Result<(PathBuf, String)> {
+    let new = with_suffix(file, ".trial");
+    // An interrupted command may have left that file behind.
+    let _ = std::fs::remove_file(&new);
+    let described = export_and_verify(&home.path().join(CURRENT), &new)
+        .inspect_err(|_| _ = std::fs::remove_file(&new))?;
+    Ok((new, described))
 }
 
 fn check_may_remove_members(node: &RunningNode, is_confirmed: bool) -> Result<()> {

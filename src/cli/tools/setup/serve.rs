@@ -11,27 +11,28 @@ use packmaster_core::datadir::rescue::known_state;
 use packmaster_core::parse;
 use packmaster_core::storage::task::CURRENT;
 use packmaster_server::config::single::{self, SingleNodeArgs};
-use packmaster_server::config::{Config, DurusAddress, OneOrMore, RawConfig, host_and_port};
+use packmaster_server::config::{
+    Config, DURUS_PORT, DurusAddress, OneOrMore, RawConfig, host_and_port,
+};
 use packmaster_server::disk::posix::PosixDisk;
-use packmaster_server::enrolment::creation_mark::CreationMark;
+use packmaster_server::enrolment::database_mark::{DatabaseMark, has_data};
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::enrolment::kind::{DirectoryKind, End};
-use packmaster_server::enrolment::original::ImportedFileStamp;
-use packmaster_server::enrolment::{address, copy, issuer};
+use packmaster_server::enrolment::original::{self, ImportedFileStamp};
+use packmaster_server::enrolment::{address, issuer};
 use packmaster_server::node::admin::archiver::TAKEOVER_MARKER_FILE;
-use packmaster_server::node::datadir::prepare::{FIRST, check_import};
+use packmaster_server::node::datadir::prepare::check_import;
 use packmaster_server::node::init::import_database_file;
 use packmaster_server::runtime::systemd::own_unit_name;
 use packmaster_server::security::Role;
-use packmaster_server::system::normalise_path;
 use packmaster_server::{errln, outln};
 
 use super::addresses::AddressOptions;
 use super::restore::{ServeRestoreArgs, UnfinishedRestore};
 use super::{
     check_addresses, check_service_conflicts, claim_to_start, create_and_lock_directory,
-    directories_to_be_created, empty, exit_code_advising_root, exit_code_of, has_database,
-    imported, quoted_path, refuse_unusable_directory, remove_unused_new_dirs, service, stop,
+    directories_to_be_created, exit_code_advising_root, exit_code_of, has_database, imported,
+    ports, quoted_path, refuse_unusable_directory, remove_unused_new_dirs, service, stop,
     write_node_config,
 };
 use crate::client::units;
@@ -50,11 +51,12 @@ const FALLBACK_PORT_COUNT: u16 = 20;
     // `durus -s` takes abbreviated options, and these would have become ambiguous.
     mut_arg("address", |address| address.alias("ad")),
     after_help = "\
-The first start imports the file into a directory next to it. The file itself no longer changes; `packmaster leave` \
-writes a current one. The same command starts the node again, and Ctrl-C stops it. Give --host, --port and the other \
+The first start imports the file into a directory next to it. The file gets another name, and its path becomes a \
+dead link; `packmaster leave` writes a current one. The same command starts the node again, and Ctrl-C stops it. Give --host, --port and the other \
 addresses at each start; the remaining options are saved in packmaster.toml in that directory.
 If the file does not exist, the database starts empty. No database is created if a marker file or a member of a \
 cluster shows that a node has been here.
+Without --port, a new database avoids the ports of the directories beside it and of services, and keeps its port.
 In a terminal, only warnings and errors of the log are shown; `packmaster ctl log` has the rest. Elsewhere the whole \
 log goes to standard error.
 Examples: packmaster serve --file site.durus --port 2972
@@ -90,31 +92,46 @@ pub struct Args {
     restore: ServeRestoreArgs,
     #[arg(skip)]
     has_data_option: bool,
+    #[arg(skip)]
+    has_port_option: bool,
 }
 
 pub fn run(mut args: Args) -> ExitCode {
     args.single.file = args.single.file.or_else(|| args.restore.default_restore_file());
     args.has_data_option = args.single.data.is_some();
-    if args.service
-        && !args.has_data_option
-        && let Some(file) = &args.single.file
-    {
-        args.single.data = service_directory(&args.single, file);
+    args.has_port_option = args.single.port.is_some() || !args.single.address.is_empty();
+    let file = args.single.file.clone().filter(|_| !args.stop);
+    if let Some(file) = file.as_ref().filter(|_| !args.has_data_option) {
+        args.single.data = Some(usual_directory(file));
+        if let Some(packaged) = service_directory(&args.single, file).filter(|_| args.service) {
+            args.single.data = Some(packaged);
+        }
     }
     let exit = if args.service || args.stop { exit_code_advising_root } else { exit_code_of };
-    let result = match args.single.file.as_deref() {
+    let result = match &file {
         Some(file) if args.readonly => serve_read_only(&args.single, file),
-        Some(file) if !args.stop => set_up_and_start_node(&args, file),
-        _ => stop::stop_running_node(&args.single),
+        Some(file) => set_up_and_start_node(args, file),
+        None => stop::stop_running_node(&args.single),
     };
     exit("serve", result)
+}
+
+/// A new directory lies beside the file itself, and not beside a link to it, which a deployment may delete.
+pub(super) fn usual_directory(file: &Path) -> PathBuf {
+    let named = file.with_extension("packmaster");
+    if named.symlink_metadata().is_ok() {
+        named
+    } else {
+        original::resolve(file).with_extension("packmaster")
+    }
 }
 
 /// The data directory for a service of the packaged program, unless this file has a directory beside it.
 fn service_directory(single: &SingleNodeArgs, file: &Path) -> Option<PathBuf> {
     let is_of_file = |home: &EnrolmentDirectory| {
         let original = home.metadata().ok().and_then(|note| note.original);
-        original.is_some_and(|original| Some(original.path) == normalise_path(file).ok())
+        original
+            .is_some_and(|original| original::resolve(&original.path) == original::resolve(file))
     };
     let raw = single::build_raw_config(single).ok().filter(|raw| !raw.data.exists())?;
     let name = own_unit_name(&raw.cluster, &raw.node);
@@ -133,7 +150,7 @@ impl Args {
     }
 }
 
-fn set_up_and_start_node(args: &Args, file: &Path) -> Result<()> {
+fn set_up_and_start_node(mut args: Args, file: &Path) -> Result<()> {
     args.address_options().validate()?;
     if args.service {
         service::check_systemd_is_usable()?;
@@ -154,13 +171,30 @@ fn set_up_and_start_node(args: &Args, file: &Path) -> Result<()> {
     if home.configuration().exists() || has_database(home.path()) {
         args.restore.refuse_for_existing_node(home.path(), file)?;
     }
+    let real_file = &original::resolve(file);
+    check_file_and_log_paths(&config_of_options(&args)?.check()?, real_file, &home)?;
+    refuse_unusable_directory(&home)?;
+    let saved = home.configuration().exists().then(|| home.read_node()).transpose()?;
+    let creates = !has_data(home.path()) && saved.as_ref().is_none_or(|raw| raw.join.is_none());
+    if creates {
+        check_may_create_database(&args, file, &home)?;
+    }
+    if !args.has_port_option {
+        args.single.port = port_without_option(&home, creates && saved.is_none())?;
+    }
     let is_restore = args.restore.archive_location().is_some();
     if is_restore {
-        check_before_restore(args, file, &home)?;
+        try_addresses(&args, &home)?;
     }
-    let unfinished = is_restore.then(|| UnfinishedRestore::begin(file, &home)).transpose()?;
-    let settings = args.restore.restore_into_file(file)?;
-    let imports = set_up_directory(args, &normalise_path(file)?, &home, &settings)?;
+    // A node that still has the certificate of a member can check the others itself.
+    if creates && (saved.is_none() || home.metadata()?.is_private) {
+        listen_for_former_members(&args, &home)?;
+    }
+    let unfinished = is_restore.then(|| UnfinishedRestore::begin(real_file, &home)).transpose()?;
+    let settings = args.restore.restore_into_file(real_file)?;
+    let created = directories_to_be_created(&home);
+    let imports = write_config_and_certs(&args, real_file, &home, &settings)
+        .inspect_err(|_| remove_unused_new_dirs(&created))?;
     drop(unfinished);
     if !args.service {
         return Err(home.exec("node", &[]).into());
@@ -174,17 +208,34 @@ fn set_up_and_start_node(args: &Args, file: &Path) -> Result<()> {
 fn config_of_options(args: &Args) -> Result<RawConfig> {
     let mut given = single::build_raw_config(&args.single)?;
     given.cluster = given.cluster.trim_start_matches(['.', '-']).to_owned();
+    given.import = given.import.as_deref().map(original::resolve);
     Ok(given)
 }
 
-/// Finds the mistakes in the options before a restore, which can take hours.
-fn check_before_restore(args: &Args, file: &Path, home: &EnrolmentDirectory) -> Result<()> {
+/// None for the default port. A port in use that no other database has is an error, since the stock server may run.
+fn port_without_option(home: &EnrolmentDirectory, is_new: bool) -> Result<Option<u16>> {
+    if !is_new {
+        let has_chosen_port = home.metadata()?.has_chosen_port;
+        return Ok(ports::client_ports(home).first().copied().filter(|_| has_chosen_port));
+    }
+    let taken = ports::taken_beside(home)?;
+    if !taken.contains(&DURUS_PORT) {
+        return Ok(None);
+    }
+    let is_free = |port: &u16| {
+        !taken.contains(port) && std::net::TcpListener::bind((address::LOOPBACK, *port)).is_ok()
+    };
+    let port = address::NODE_PORTS
+        .into_iter()
+        .find(is_free)
+        .context("other databases have the usual ports: add --port")?;
+    outln!("Another database of this host has port {DURUS_PORT}, so this one gets port {port}.");
+    Ok(Some(port))
+}
+
+/// Finds the mistakes in the addresses before a restore, which can take hours.
+fn try_addresses(args: &Args, home: &EnrolmentDirectory) -> Result<()> {
     let mut given = config_of_options(args)?;
-    let config = given.clone().check()?;
-    check_file_and_log_paths(&config, &normalise_path(file)?, home)?;
-    refuse_unusable_directory(home)?;
-    check_service_conflicts(home, args.service)?;
-    refuse_duplicate_of_service(&config, home)?;
     choose_peer_and_http_ports(&args.single, &mut given, home, false);
     if args.advertise.is_some() {
         args.address_options().apply_to_config(&mut given)?;
@@ -195,37 +246,12 @@ fn check_before_restore(args: &Args, file: &Path, home: &EnrolmentDirectory) -> 
     let checked = create_and_lock_directory(home)
         .and_then(|_lock| check_addresses(home, &given, is_left_to_service));
     remove_unused_new_dirs(&created);
-    checked?;
-    listen_for_former_members(args, home)
-}
-
-/// Returns whether the node's next start creates the database.
-fn set_up_directory(
-    args: &Args,
-    file: &Path,
-    home: &EnrolmentDirectory,
-    settings: &[(String, String)],
-) -> Result<bool> {
-    let given = config_of_options(args)?;
-    check_file_and_log_paths(&given.clone().check()?, file, home)?;
-    refuse_unusable_directory(home)?;
-    if has_no_data_yet(home) && (!home.configuration().exists() || home.read_node()?.join.is_none())
-    {
-        check_may_create_database(args, &given, file, home)?;
-    }
-    let created = directories_to_be_created(home);
-    write_config_and_certs(args, given, file, home, settings)
-        .inspect_err(|_| remove_unused_new_dirs(&created))
-}
-
-/// Whether the directory has no data: an import creates `FIRST`, and the node's first start the link `CURRENT`.
-fn has_no_data_yet(home: &EnrolmentDirectory) -> bool {
-    !has_database(home.path()) && home.path().join(FIRST).symlink_metadata().is_err()
+    checked
 }
 
 fn check_file_and_log_paths(config: &Config, file: &Path, home: &EnrolmentDirectory) -> Result<()> {
     ensure!(
-        home.path() != file,
+        home.real_path() != file,
         "the node's directory must not have the same name as the file: name another directory with --data"
     );
     let has_directory = file.parent().is_some_and(Path::is_dir);
@@ -249,35 +275,25 @@ fn check_file_and_log_paths(config: &Config, file: &Path, home: &EnrolmentDirect
 }
 
 /// Refuses to create a database from a stale or unfit file, or where a node has been. Creates nothing.
-fn check_may_create_database(
-    args: &Args,
-    given: &RawConfig,
-    file: &Path,
-    home: &EnrolmentDirectory,
-) -> Result<()> {
-    let config = given.clone().check()?;
-    if File::open(file).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied) {
-        packmaster_server::sudo::note_needs_owner_of(file);
+fn check_may_create_database(args: &Args, file: &Path, home: &EnrolmentDirectory) -> Result<()> {
+    let config = config_of_options(args)?.check()?;
+    if args.restore.archive_location().is_none() {
+        if File::open(file).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied) {
+            packmaster_server::sudo::note_needs_owner_of(file);
+        }
+        check_import(&config)?;
+        imported::refuse_if_marked(file, home, args.single.port.filter(|_| args.has_data_option))?;
+        config.import.iter().try_for_each(|file| check_file_format(file))?;
     }
-    check_import(&config)?;
-    imported::check_earlier_imports(file, Some(home), args.has_data_option)?;
-    config.import.iter().try_for_each(|file| check_file_format(file))?;
     check_service_conflicts(home, args.service)?;
-    refuse_duplicate_of_service(&config, home)?;
-    empty::check_earlier_database_markers(file, home, args.has_data_option)?;
-    // A node that still has the certificate of a member can check the others itself.
-    let can_check_members = home.configuration().exists() && !home.metadata()?.is_private;
-    if can_check_members || args.restore.archive_location().is_some() {
-        return Ok(());
-    }
-    listen_for_former_members(args, home)
+    refuse_duplicate_of_service(&config, home)
 }
 
 fn listen_for_former_members(args: &Args, home: &EnrolmentDirectory) -> Result<()> {
     let mut chosen = single::build_raw_config(&args.single)?;
     choose_peer_and_http_ports(&args.single, &mut chosen, home, false);
     let peer = chosen.member.first().and_then(|member| host_and_port(&member.peer));
-    peer.map_or(Ok(()), |(_, port)| empty::listen_for_old_members(port, home))
+    peer.map_or(Ok(()), |(_, port)| imported::listen_for_old_members(port, home))
 }
 
 /// Refuses a second database with the name and the port of a service, as `serve` in a wrong directory would create it.
@@ -311,46 +327,47 @@ fn refuse_duplicate_of_service(new: &Config, home: &EnrolmentDirectory) -> Resul
 /// start creates the database.
 fn write_config_and_certs(
     args: &Args,
-    mut given: RawConfig,
     file: &Path,
     home: &EnrolmentDirectory,
     settings: &[(String, String)],
 ) -> Result<bool> {
     let lock = claim_to_start(home, args.service)?;
-    let is_new = has_no_data_yet(home);
+    let mut given = config_of_options(args)?;
+    let is_new = !has_data(home.path());
     let is_first = !home.configuration().exists();
     if !is_new && !is_first {
         imported::refuse_stale_unserved_import(file, home)?;
     }
     choose_peer_and_http_ports(&args.single, &mut given, home, lock.is_none());
     let import = given.import.clone();
-    let chosen = given.member.first().cloned().unwrap_or_default();
     let mut raw = if is_first { given } else { merge_with_saved_config(home, given, file)? };
     if args.advertise.is_some() || !(is_first || home.metadata()?.is_private) {
-        let mut options = args.address_options();
-        if runs_beside_original(home, &chosen.durus) {
-            options.peer_address = Some(&chosen.peer);
-            options.http_address = Some(&chosen.http);
-        }
-        options.apply_to_config(&mut raw)?;
+        args.address_options().apply_to_config(&mut raw)?;
     }
     check_addresses(home, &raw, args.service)?;
     if is_first {
         create_ca_and_certificate(home, &raw)?;
     }
     let imports = is_new && raw.join.is_none();
+    let mark = DatabaseMark::new(home.path(), Some(file), None);
+    // A node that was configured by hand has only a marker to show that the file is the one that it has imported.
+    let is_imported = imports || mark.found().iter().any(|marker| mark.is_unchanged_since(marker));
+    let present = ImportedFileStamp::of(file)
+        .filter(|_| is_imported)
+        .unwrap_or(ImportedFileStamp::missing(file));
     home.change_note(|note| {
-        let missing = ImportedFileStamp::missing(file);
-        match &note.original {
-            // The marker belongs beside the present path, if the directory was moved.
-            Some(original)
-                if !imports && *original == ImportedFileStamp::missing(&original.path) =>
-            {
-                note.original = Some(missing);
+        match &mut note.original {
+            Some(recorded) if !imports && original::resolve(&recorded.path) == file => {
+                file.clone_into(&mut recorded.path)
             }
-            Some(_) if !imports => {}
-            _ => note.original = Some(ImportedFileStamp::of(file).unwrap_or(missing)),
+            Some(recorded) if !imports && recorded.path.symlink_metadata().is_ok() => {}
+            // The file has moved, or a deployment has deleted the link to it.
+            Some(recorded) if !imports => {
+                (recorded.path, note.is_file_retired) = (file.to_owned(), false)
+            }
+            _ => (note.original, note.is_file_retired) = (Some(present), false),
         }
+        note.has_chosen_port = !args.has_port_option && args.single.port.is_some();
         note.pack_bytes = args.gcbytes;
         note.is_private &= args.advertise.is_none();
         note.settings.extend(settings.iter().cloned());
@@ -361,31 +378,21 @@ fn write_config_and_certs(
     let has_file = import.is_some();
     if imports {
         raw.import = import;
-        CreationMark::of_file(file, home.path()).remove();
+        mark.remove(|_| true);
     }
     write_node_config(home, raw)?;
-    let data = home.path().display();
-    let file = file.display();
+    let (data, file) = (home.path().display(), file.display());
     match (imports, has_file) {
         (true, true) => outln!(
-            "Importing {file} into {data}.\nThe original no longer changes; `packmaster leave` is the way back."
+            "Importing {file} into {data}.\nThe original gets another name, and a dead link takes its place. `cp -a`, \
+             `rsync -a` and `tar`\nthen save only that link: use `packmaster ctl backup`. `packmaster leave` is the way back."
         ),
         (true, false) => {
             outln!("{file} does not exist, so an empty database is created in {data}.")
         }
-        (false, _) => outln!("Serving the data in {data}; {file} no longer changes."),
+        (false, _) => outln!("Serving the data in {data}."),
     }
     Ok(imports)
-}
-
-/// Whether this is a copy with another address for clients. It must not take the other ports of its original either.
-fn runs_beside_original(home: &EnrolmentDirectory, client_address: &str) -> bool {
-    let address = |original: &EnrolmentDirectory| {
-        Some(original.read_node().ok()?.check().ok()?.me().durus.clone())
-    };
-    copy::originals_of(home, &[])
-        .first()
-        .is_some_and(|original| address(original).as_deref() != Some(client_address))
 }
 
 /// Chooses free ports for `ctl` and the status pages, since another server on this host may have the default ones. A
@@ -453,8 +460,12 @@ fn merge_with_saved_config(
 ) -> Result<RawConfig> {
     let mut raw = home.read_node()?;
     let note = home.metadata()?;
+    let is_its_file = |recorded: &ImportedFileStamp| {
+        original::resolve(&recorded.path) == file
+            || ImportedFileStamp::of(file).is_none_or(|now| now.is_same_version(recorded))
+    };
     match note.original {
-        Some(original) if imported::is_the_imported_file(&original, file, home) => {}
+        Some(original) if is_its_file(&original) => {}
         Some(original) => bail!(
             "{} has the data of {}: name another directory with --data",
             home.path().display(),
@@ -503,7 +514,9 @@ fn serve_read_only(single: &SingleNodeArgs, file: &Path) -> Result<()> {
     let file = if is_database {
         &current
     } else {
-        imported::check_earlier_imports(file, None, true)?;
+        if original::path_before_retirement(file).is_none() {
+            imported::refuse_if_marked(file, &home, None)?;
+        }
         file
     };
     let address = address::format_host_port(&single.host, single.port());

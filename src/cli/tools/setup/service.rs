@@ -18,13 +18,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use packmaster_server::enrolment::creation_mark::CreationMark;
+use packmaster_server::enrolment::database_mark::DatabaseMark;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::enrolment::records::Records;
-use packmaster_server::enrolment::{copy, mount_mark};
-use packmaster_server::security::Role;
+use packmaster_server::enrolment::{copy, mount_mark, original};
 use packmaster_server::system::user_name;
-use packmaster_server::{errln, outln, proxy, sudo};
+use packmaster_server::{errln, outln, sudo};
 use rustix::process::{Pid, geteuid};
 
 pub(super) use self::host::check_systemd_is_usable;
@@ -34,7 +33,7 @@ pub use self::start_record::record_own_start;
 use self::text::SystemdUnitSpec;
 use super::{exit_code_advising_root, quoted_path};
 use crate::client::host::{Purpose, find_directory};
-use crate::client::units::{self, SystemdUnit};
+use crate::client::units::SystemdUnit;
 use crate::client::{process, version_mismatch_in};
 
 #[derive(Debug, clap::Args)]
@@ -87,14 +86,6 @@ fn install_service(args: &Args) -> Result<()> {
     }
     refuse_mixed_or_copied_dir(&home)?;
     super::settle(&home)?;
-    if home.role() == Some(Role::Proxy) && Records::read(&home).former_place.is_some() {
-        proxy::set_up(&home, None, &[], None)?;
-    }
-    if let Some((left, own)) =
-        SystemdUnit::left_by(&home).zip(SystemdUnit::find_for_directory(&home))
-    {
-        outln!("{}", moving::merge_units(&left, &own)?);
-    }
     let installed = moving::own_or_left_unit(&home);
     let is_first = installed.is_none();
     let was_running =
@@ -125,6 +116,7 @@ fn install_service(args: &Args) -> Result<()> {
     } else {
         outln!("{title} runs as a service, and nothing has changed.");
     }
+    retire_imported_file(&home);
     outln!("  {}", unit.systemctl_command_line("status"));
     environment::ask_for_missing_keys(unit);
     Ok(())
@@ -211,6 +203,8 @@ pub(super) fn install_start_and_wait(home: &EnrolmentDirectory) -> Result<()> {
         process::stop_process_using(home)?;
     }
     start_unless_up_to_date(&plan)?;
+    wait::until_ready(unit, false).map_err(|error| handle_failed_start(unit, is_first, &error))?;
+    retire_imported_file(home);
     let waited = wait::until_ready(unit, true);
     if let Some(step) = waited.map_err(|error| handle_failed_start(unit, is_first, &error))? {
         outln!("{} runs as a service, but has no data yet.\n{step}", home.title());
@@ -234,14 +228,20 @@ pub(super) fn install_start_and_wait(home: &EnrolmentDirectory) -> Result<()> {
 /// Writes the node's marker files, which the sandbox of the service forbids. If that fails, the unit still keeps
 /// `serve` from replacing a missing directory.
 fn write_markers(home: &EnrolmentDirectory) {
-    let _ = CreationMark::of_served(home).map(|mark| mark.write());
+    let _ = DatabaseMark::of_served(home).map(|mark| mark.write());
     if home.is_node() {
         mount_mark::mark_present_disk(home.path(), None);
     }
 }
 
-/// Refuses a directory with unrelated files, which the service's user would get too, and a copy of a service's
-/// directory.
+/// The sandbox of the service forbids this too.
+fn retire_imported_file(home: &EnrolmentDirectory) {
+    if let Err(error) = original::retire(home) {
+        errln!("warning: the imported file cannot be replaced by a dead link: {error}");
+    }
+}
+
+/// Refuses a directory with unrelated files, which the service's user would get too, and a new service for a copy.
 pub(super) fn refuse_mixed_or_copied_dir(home: &EnrolmentDirectory) -> Result<()> {
     let entries = std::fs::read_dir(home.path()).into_iter().flatten().flatten();
     let names =
@@ -251,19 +251,10 @@ pub(super) fn refuse_mixed_or_copied_dir(home: &EnrolmentDirectory) -> Result<()
         "{} has other files, and a service needs a directory of its own: name a new one with --data",
         home.path().display()
     );
-    let left = SystemdUnit::left_by(home).map(|unit| unit.file);
-    let is_copy = |unit: &SystemdUnit| {
-        !unit.node_dir.is_same(home)
-            && unit.node_dir.is_copy_of(home)
-            && left.as_ref() != Some(&unit.file)
-    };
-    if let Some(original) = units::installed().into_iter().find(is_copy) {
-        bail!(
-            "{} is already a service, in {}. Two copies must not both be services.\n{}",
-            home.title(),
-            original.node_dir.path().display(),
-            copy::answer_commands(home)
-        );
+    if let Some(original) =
+        copy::original_of_running(home).filter(|_| SystemdUnit::find_for_directory(home).is_none())
+    {
+        bail!(copy::displaced_notice(home, &original));
     }
     Ok(())
 }
@@ -289,7 +280,6 @@ fn write_and_enable_unit(home: &EnrolmentDirectory, chooses_user: bool) -> Resul
     refuse_mixed_or_copied_dir(home)?;
     let unit = place::existing_or_new_unit(home)?;
     check_user_may_change_unit(&unit)?;
-    moving::warn_if_original_has_unit(home);
     refuse_restart_across_releases(&unit)?;
     let variables = environment::environment_file_path(&unit);
     environment::create_if_missing(&variables)?;

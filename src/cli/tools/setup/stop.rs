@@ -5,14 +5,14 @@ use packmaster_server::config::host_and_port;
 use packmaster_server::config::single::{self, SingleNodeArgs};
 use packmaster_server::enrolment::copy;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
+use packmaster_server::enrolment::original;
 use packmaster_server::outln;
-use packmaster_server::system::normalise_path;
 
 use crate::client::host::{self, Choice, Distance, Entry, Purpose};
 use crate::client::process;
 
 pub(super) fn stop_running_node(single: &SingleNodeArgs) -> Result<()> {
-    let usual = single.file.as_ref().map(|file| file.with_extension("packmaster"));
+    let usual = single.file.as_ref().map(|file| super::serve::usual_directory(file));
     let home = match single.data.as_ref().or(usual.as_ref().filter(|usual| usual.exists())) {
         Some(directory) => EnrolmentDirectory::new(directory)?,
         None => directory_to_stop(single)?,
@@ -54,7 +54,7 @@ fn directory_to_stop(single: &SingleNodeArgs) -> Result<EnrolmentDirectory> {
             _ => return host::choose_directory(&all, Purpose::Node),
         }
     }
-    let file = single.file.as_deref().map(normalise_path).transpose()?;
+    let file = single.file.as_deref().map(original::resolve);
     // If nothing fits, the error advises sudo for a directory that this user cannot read.
     all.iter().flat_map(|entry| &entry.home).for_each(|home| _ = home.check_access());
     all.retain(|entry| if file.is_some() { entry.imported_file() == file } else { listens(entry) });

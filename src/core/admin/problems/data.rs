@@ -1,9 +1,9 @@
 //! Data that is damaged, lost, or not where it should be.
 
-use packmaster_proto::control::{Imported, LostEnd};
+use packmaster_proto::control::LostEnd;
 
 use super::nodes::findings_per_member;
-use super::{Facts, Finding, advise_log};
+use super::{Facts, Finding};
 use crate::admin::advice::Advice;
 use crate::admin::listings::past::pre_restore_files_to_keep;
 use crate::admin::model::NodeStatus;
@@ -168,33 +168,17 @@ pub(super) fn find_imported_file_still_used(facts: &Facts<'_>) -> Vec<Finding> {
         }
         let name = &member.name;
         let text = format!(
-            "Somebody still uses {file}, which {name} has imported: what is written to that file does NOT reach the \
-             cluster."
+            "Somebody has written to {file} since {name} has taken its place: those commits are NOT in the cluster."
         );
-        let why =
-            "shows the program that has the file open. Connect that program to the cluster instead";
-        let advice =
-            run(format!("fuser -v {}", quoted(file)), why).on(format!("the host of {name}"));
+        let [file, aside] = [file, &format!("{file}.other")].map(quoted);
+        let why = format!(
+            "keeps those commits, and ends this problem. First connect the program that uses the file to the cluster: \
+             `fuser -v {file}` may show it"
+        );
+        let advice = run(format!("mv -i {file} {aside}"), why).on(format!("the host of {name}"));
         findings.push(Finding::new(text, advice).about(name));
     }
     findings
-}
-
-/// A single node cannot always tell a new data directory from a missing one.
-pub(super) fn find_suspicious_import(facts: &Facts<'_>) -> Vec<Finding> {
-    let Some(Imported { file, doubt, .. }) = facts.view.own_imported_file() else {
-        return Vec::new();
-    };
-    // A node that other members have accepted has the cluster's data.
-    if doubt.is_empty() || facts.status.nodes.len() > 1 {
-        return Vec::new();
-    }
-    let name = &facts.status.answered_by;
-    let text = format!(
-        "{name} started with an empty data directory, and imported {file}: {doubt}. If {name} had data before, it \
-         serves OLD data now: stop it, and mount its disk or put its directory back."
-    );
-    vec![Finding::new(text, advise_log(name, "shows what was imported")).about(name)]
 }
 
 pub(super) fn find_lost_pre_restore_files(facts: &Facts<'_>) -> Vec<Finding> {

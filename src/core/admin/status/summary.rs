@@ -181,14 +181,13 @@ fn interrupted_pack_sentence(view: &ClusterView) -> Option<String> {
     ))
 }
 
-/// A sentence about a recent import. One that may be a mistake is a problem instead.
+/// A sentence about a recent import.
 fn recent_import_sentence(view: &ClusterView) -> Option<String> {
     /// For how long an import is mentioned.
     const RECENT_US: u64 = 3_600_000_000;
-    let Imported { file, wall_us, doubt } = view.own_imported_file()?;
+    let Imported { file, wall_us } = view.own_imported_file()?;
     let is_recent = view.now_wall_us.saturating_sub(*wall_us) < RECENT_US;
-    (doubt.is_empty() && is_recent)
-        .then(|| format!(" {} serves an imported copy of {file}.", view.name(view.own)))
+    is_recent.then(|| format!(" {} serves an imported copy of {file}.", view.name(view.own)))
 }
 
 fn healthy_summary(view: &ClusterView, status: &Status, safety: &str) -> String {

@@ -12,17 +12,19 @@ use packmaster_core::control::ARCHIVE;
 use packmaster_core::datadir::files::is_dropped_from_copy;
 use packmaster_core::storage::task::{CURRENT, FIRST};
 
-use super::{record_answer, stored_state};
+use super::{paths, stored_state};
 use crate::config::{PEER_PORT, RawConfig, RawListen, RawMember, host_and_port};
 use crate::disk::posix::DirLock;
 use crate::disk::private::sync_dir;
 use crate::enrolment::address::{
     HTTP_PLUS, LOOPBACK, NODE_PORTS, PEER_PORT_OFFSET, first_free_port, format_host_port,
 };
-use crate::enrolment::home::{EnrolmentDirectory, EnrolmentMetadata, file_error, replace_file};
+use crate::enrolment::home::{
+    EnrolmentDirectory, EnrolmentMetadata, file_error, replace_file, write_json,
+};
 use crate::enrolment::issuer::create_ca_and_first_cert;
 use crate::enrolment::original::ImportedFileStamp;
-use crate::enrolment::records::{Answer, Records, new_database_order_path};
+use crate::enrolment::records::{self, Answer, CopyRecord, Records, new_database_order_path};
 use crate::enrolment::{Result, refuse};
 
 /// The ports for clients that a copy tries. The guide's staging copy has the first one.
@@ -45,15 +47,15 @@ pub fn order_new_database(home: &EnrolmentDirectory) -> Result<()> {
     )
 }
 
-/// Gives a stopped copy other ports if the clients of an original would reach it. Returns its new port for clients.
+/// Gives a stopped copy other ports if the clients of its original would reach it. Returns its new port for clients.
 pub fn leave_addresses_of(
-    originals: &[EnrolmentDirectory],
+    original: &EnrolmentDirectory,
     home: &EnrolmentDirectory,
     _lock: &DirLock,
 ) -> Result<Option<u16>> {
     let client_addresses =
         |home: &EnrolmentDirectory| Some(home.read_node().ok()?.check().ok()?.listen.durus);
-    let taken = Vec::from_iter(originals.iter().filter_map(client_addresses).flatten());
+    let taken = client_addresses(original).unwrap_or_default();
     if client_addresses(home).into_iter().flatten().all(|own| !taken.contains(&own)) {
         return Ok(None);
     }
@@ -75,6 +77,10 @@ pub fn leave_addresses_of(
 
 /// Carries out the order.
 pub fn become_new_database(home: &EnrolmentDirectory, _lock: &DirLock) -> Result<()> {
+    let records = Records::read(home);
+    if let Some(former) = &records.former_place {
+        paths::rewrite(home, former, true)?;
+    }
     let raw = as_first_node(home.read_node()?)?;
     let settings = stored_state(home).map(|state| {
         let kept = state.settings().filter(|(name, _)| !name.starts_with(ARCHIVE));
@@ -83,7 +89,8 @@ pub fn become_new_database(home: &EnrolmentDirectory, _lock: &DirLock) -> Result
     home.change_note(|note| {
         *note = EnrolmentMetadata {
             is_private: true,
-            original: note.original.take().map(|stamp| own_stamp(stamp, &raw)),
+            has_chosen_port: true,
+            original: note.original.take().map(|stamp| own_stamp(stamp, &records, home)),
             settings: settings.unwrap_or_else(|| note.settings.clone()),
             ..EnrolmentMetadata::default()
         }
@@ -94,17 +101,26 @@ pub fn become_new_database(home: &EnrolmentDirectory, _lock: &DirLock) -> Result
     remove_dropped_entries(&home.tls(), home).map_err(failed)?;
     create_ca_and_first_cert(home, &raw.cluster, &raw.node)?;
     home.write_node(&raw)?;
-    record_answer(home, Answer::NewDatabase)?;
+    let record = CopyRecord { answer: Some(Answer::NewDatabase), ..CopyRecord::default() };
+    write_json(&records::copy_record_path(home), &record)?;
     fs::remove_file(new_database_order_path(home))
         .and_then(|()| sync_dir(home.path()))
         .map_err(failed)
 }
 
-/// An imported file that has stayed with the original must not lead commands to this directory.
-fn own_stamp(stamp: ImportedFileStamp, raw: &RawConfig) -> ImportedFileStamp {
-    let beside = raw.data.with_file_name(stamp.path.file_name().unwrap_or_default());
-    let is_own = raw.import.is_some() || stamp.path == beside || !stamp.path.exists();
-    if is_own { stamp } else { ImportedFileStamp::missing(&beside) }
+/// A copy that has run without an answer may still name the file of its original.
+fn own_stamp(
+    stamp: ImportedFileStamp,
+    records: &Records,
+    home: &EnrolmentDirectory,
+) -> ImportedFileStamp {
+    let has_file = |other: &EnrolmentDirectory| {
+        other
+            .metadata()
+            .is_ok_and(|note| note.original.is_some_and(|theirs| theirs.path == stamp.path))
+    };
+    let is_shared = records.originals().iter().any(has_file);
+    if is_shared { ImportedFileStamp::missing(&home.path().with_extension("durus")) } else { stamp }
 }
 
 /// The configuration of a node that has invited nobody.

@@ -2,27 +2,15 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::enrolment::Result;
-use crate::enrolment::creation_mark;
+use toml::{Table, Value};
+
+use crate::config::file;
+use crate::enrolment::database_mark::DatabaseMark;
 use crate::enrolment::home::EnrolmentDirectory;
+use crate::enrolment::markers::database_markers_in;
 use crate::enrolment::original::ImportedFileStamp;
-use crate::enrolment::records::Records;
+use crate::enrolment::{Result, refuse};
 use crate::system::parent;
-
-/// A running copy repeats the search every second.
-const NEIGHBOURS_MAX: usize = 1000;
-
-/// Where the missing `directory` is if it, or a directory above it, has only got another name.
-pub(super) fn after_rename(directory: &Path) -> Vec<EnrolmentDirectory> {
-    let Some(renamed) = directory.ancestors().take_while(|path| !path.exists()).last() else {
-        return Vec::new();
-    };
-    let below = directory.strip_prefix(renamed).expect("it is an ancestor");
-    let neighbours =
-        std::fs::read_dir(parent(renamed)).into_iter().flatten().flatten().take(NEIGHBOURS_MAX);
-    let places = neighbours.flat_map(|entry| EnrolmentDirectory::new(&entry.path().join(below)));
-    places.filter(EnrolmentDirectory::has_metadata).collect()
-}
 
 /// Where `path` is now if it has come along with the directory, as in `cp -a site staging`.
 fn path_in_new_place(path: &Path, mut former: &Path, mut present: &Path) -> Option<PathBuf> {
@@ -37,34 +25,67 @@ fn path_in_new_place(path: &Path, mut former: &Path, mut present: &Path) -> Opti
     }
 }
 
-/// The configuration is written last, so an interrupted call is repeated at the next start.
-pub(super) fn rewrite(home: &EnrolmentDirectory, former: &EnrolmentDirectory) -> Result<()> {
-    let is_copy = Records::read(home).awaits_answer();
-    let carried = |path: &Path| path_in_new_place(path, former.path(), home.path());
-    let existing = |path: &Path| carried(path).filter(|path| path.exists());
-    let own = |path: PathBuf| existing(&path).or((!is_copy).then_some(path));
+/// The configuration is written last, since it is the record of the place. A copy gives up the files that have not come
+/// along with it.
+pub(super) fn rewrite(
+    named: &EnrolmentDirectory,
+    former: &EnrolmentDirectory,
+    is_copy: bool,
+) -> Result<()> {
+    let home = &named.resolved();
+    let carried = |path: &Path| {
+        let may_have_moved = path.starts_with(former.path()) || !former.is_same(home);
+        path_in_new_place(path, former.path(), home.path()).filter(|_| may_have_moved)
+    };
+    let has_entry = |path: &PathBuf| path.symlink_metadata().is_ok();
     if let Some(stamp) = home.metadata()?.original {
-        let new = if stamp == ImportedFileStamp::missing(&stamp.path) {
-            let with_marker = carried(&stamp.path)
-                .filter(|file| creation_mark::remove_carried_marker(file, former.path()));
-            let beside = stamp
-                .path
-                .file_name()
-                .filter(|_| is_copy)
-                .map(|name| home.path().with_file_name(name));
-            with_marker.or(beside).as_deref().map(ImportedFileStamp::missing)
-        } else {
-            existing(&stamp.path).as_deref().and_then(ImportedFileStamp::of)
+        let has_marker = |file: &PathBuf| {
+            database_markers_in(parent(file)).any(|marker| marker.neighbour == *file)
         };
-        home.change_note(|note| note.original = new.or(Some(stamp)))?;
+        let new = match carried(&stamp.path).filter(|file| has_entry(file) || has_marker(file)) {
+            // Not every copy keeps the time of a file.
+            Some(path) => {
+                let copied = ImportedFileStamp::of(&path).filter(|now| now.len == stamp.len);
+                copied.unwrap_or(ImportedFileStamp { path, ..stamp })
+            }
+            None if is_copy => ImportedFileStamp::missing(&home.path().with_extension("durus")),
+            None => stamp,
+        };
+        home.change_note(|note| note.original = Some(new.clone()))?;
+        if DatabaseMark::of_served(home).is_some_and(|mark| mark.write().is_ok()) {
+            let outdated = DatabaseMark::new(former.path(), Some(&new.path), None);
+            outdated.remove(|marker| {
+                marker.data != home.path() && (!is_copy || marker.neighbour == new.path)
+            });
+        }
     }
-    let mut raw = home.read_node()?;
-    raw.data = home.path().to_owned();
-    raw.tls = home.raw_tls();
-    raw.import = raw.import.and_then(own);
-    raw.log.file = raw.log.file.and_then(own);
-    raw.ctl.socket = raw.ctl.socket.and_then(own);
-    home.write_node(&raw)
+    let mut config: Table =
+        file::read(&home.configuration())?.parse().or_else(|why| refuse(format!("{why}")))?;
+    let text = |path: PathBuf| Value::from(path.to_string_lossy().as_ref());
+    for (section, key) in [(None, "import"), (Some("log"), "file"), (Some("ctl"), "socket")] {
+        let table = match section {
+            Some(section) => config.get_mut(section).and_then(Value::as_table_mut),
+            None => Some(&mut config),
+        };
+        let Some(table) = table else { continue };
+        let new = table.get(key).and_then(Value::as_str).and_then(|path| carried(path.as_ref()));
+        match new.filter(|path| has_entry(path) || path.starts_with(home.path())) {
+            Some(path) => _ = table.insert(key.into(), text(path)),
+            None if is_copy => _ = table.remove(key),
+            None => {}
+        }
+    }
+    let (key, path) = if home.is_node() {
+        ("data", home.path().to_owned())
+    } else {
+        ("members_file", home.path().join("members"))
+    };
+    config.insert(key.into(), text(path));
+    config.insert(
+        "tls".into(),
+        Value::try_from(home.raw_tls()).or_else(|why| refuse(why.to_string()))?,
+    );
+    home.write_configuration(&config.to_string())
 }
 
 #[cfg(test)]

@@ -2,85 +2,101 @@
 
 use std::path::{Path, PathBuf};
 
-use slog::{Logger, info};
+use slog::{Logger, info, warn};
 
 use crate::config::Config;
-use crate::enrolment::creation_mark::CreationMark;
+use crate::enrolment::database_mark::{DatabaseMark, has_data};
 use crate::enrolment::home::EnrolmentDirectory;
 use crate::enrolment::kind::{DirectoryKind, End, Replacement};
-use crate::enrolment::{self, copy, mount_mark, refuse, twin};
+use crate::enrolment::markers::MarkerKind;
+use crate::enrolment::original::{self, Original};
+use crate::enrolment::{self, copy, mount_mark, refuse};
 use crate::runtime::process_info::IN_PLAYGROUND;
-use crate::system::{normalise_path, parent};
+use crate::system::{normalise_path, parent, quoted_path};
 
 /// The directory of a node that is about to start.
 pub(in crate::node) struct StartPlace {
-    home: EnrolmentDirectory,
+    /// With the links through which it was named.
+    pub home: EnrolmentDirectory,
     /// The node's configuration, if that is not the one of `serve` or `join`.
     configuration_by_hand: Option<PathBuf>,
-    /// None for a node that never creates a database by itself.
-    creation_mark: Option<CreationMark>,
-    /// An import leaves a marker of its own.
-    imports_by_hand: bool,
+    /// None for a node that never creates a database by itself, and in a playground, which leaves nothing.
+    database_mark: Option<DatabaseMark>,
 }
 
 impl StartPlace {
     pub fn new(config: &Config, file: &Path) -> enrolment::Result<StartPlace> {
-        if let Some(home) = EnrolmentDirectory::from_node_config(config) {
-            let creation_mark = CreationMark::of_served(&home).filter(|_| config.join.is_none());
-            return Ok(StartPlace {
-                home,
-                configuration_by_hand: None,
-                creation_mark,
-                imports_by_hand: false,
-            });
-        }
-        let home = EnrolmentDirectory::new(&config.data)?;
-        let file = normalise_path(file).unwrap_or_else(|_| file.to_owned());
-        let creates = config.members.len() == 1 && config.join.is_none();
-        let creation_mark = creates.then(|| CreationMark::by_hand(home.path(), Some(&file)));
-        Ok(StartPlace {
-            home,
-            configuration_by_hand: Some(file),
-            creation_mark,
-            imports_by_hand: config.import.is_some(),
-        })
+        let enrolled = EnrolmentDirectory::from_node_config(config);
+        let (home, configuration_by_hand, mark) = match enrolled {
+            Some(home) => {
+                let named =
+                    EnrolmentDirectory::of_configuration(file).filter(|named| named.is_same(&home));
+                (named.unwrap_or(home.clone()), None, DatabaseMark::of_served(&home))
+            }
+            None => {
+                let mark = DatabaseMark::new(&config.data, config.import.as_deref(), Some(file));
+                (EnrolmentDirectory::new(&config.data)?, normalise_path(file).ok(), Some(mark))
+            }
+        };
+        let creates = config.members.len() == 1
+            && config.join.is_none()
+            && std::env::var_os(IN_PLAYGROUND).is_none();
+        Ok(StartPlace { home, configuration_by_hand, database_mark: mark.filter(|_| creates) })
     }
 
-    /// Like [`check_kind`], and also refuses a directory that has lost its database.
-    pub fn check(&self) -> enrolment::Result<Option<String>> {
+    /// Like [`check_kind`], and also refuses a directory that has lost its database. `init_command` is the command that
+    /// creates a database on purpose; None if this is that command.
+    pub fn check(&self, init_command: Option<&str>) -> enrolment::Result<Option<String>> {
         let end = check_kind(&self.home, self.configuration_by_hand.as_deref())?;
-        // A mount point stays when its disk is gone, and so does a link. Scripts remove the directory to start over.
         let data = self.home.path();
-        let is_removed = data.symlink_metadata().is_err() && parent(data).is_dir();
-        match &self.creation_mark {
-            Some(mark) if is_removed && self.configuration_by_hand.is_some() => mark.remove(),
-            Some(mark) => mark.refuse_if_database_lost()?,
-            None => {}
+        let Some(mark) = self.database_mark.as_ref().filter(|_| !has_data(data)) else {
+            return Ok(end);
+        };
+        // `serve` and `cluster init` have decided on a database beside those of other directories.
+        let init_command = init_command.filter(|_| self.configuration_by_hand.is_some());
+        let mut markers = mark.found();
+        markers.retain(|marker| init_command.is_some() || mark.is_own(marker));
+        let way_to = |_: &_| {
+            format!(
+                "Set `data` to that directory. For a second database: {}",
+                init_command.unwrap_or("")
+            )
+        };
+        match (mark.refusal(&markers, way_to), init_command) {
+            (Some(why), _) => refuse(why),
+            (None, Some(command)) if !mark.has_lasting_place() => refuse(format!(
+                "{} is missing or empty, and the node can leave no marker that would show whether it has had a \
+                 database. If it has, mount its disk, or put it back. For a new database, run this once, as the user \
+                 that runs the node: {command}",
+                quoted_path(data)
+            )),
+            (None, _) => Ok(end),
         }
-        Ok(end)
     }
 
-    /// Whether the path leads elsewhere than to the directory that this process has locked.
-    pub fn is_displaced(&self) -> bool {
-        crate::bound_fs::check(self.home.path()).is_err()
-    }
-
-    /// Call this once the directory has a database. A playground is temporary, and leaves nothing.
+    /// Call this once the directory has a database.
     pub fn leave_markers(&self, log: &Logger) {
         if std::env::var_os(IN_PLAYGROUND).is_some() {
             return;
         }
         mount_mark::mark_present_disk(self.home.path(), self.configuration_by_hand.as_deref());
-        let mark = self.creation_mark.as_ref().filter(|_| !self.imports_by_hand);
-        // The configuration of a first node may still list it alone. Its members keep it from starting over.
+        let Some(mark) = &self.database_mark else { return };
+        // The configuration of a first node may still list it alone. Its members keep it from starting empty.
         if self.configuration_by_hand.is_some() && copy::has_other_members(&self.home) {
-            self.creation_mark.iter().for_each(CreationMark::remove);
-        } else if let Some(Err(error)) = mark.map(CreationMark::write) {
-            info!(log, "if the data directory is lost, the next start may create an empty database"; "why" => %error);
+            mark.remove(|marker| marker.kind == MarkerKind::Created);
+        } else if let Err(error) = mark.write() {
+            info!(log, "only this directory shows that the node has a database"; "why" => %error);
         }
-        if self.configuration_by_hand.is_none() {
-            twin::record_start(&self.home);
-        }
+    }
+}
+
+/// Call this when the node has its ports, and before it serves.
+pub(in crate::node) fn retire_imported_file(home: &EnrolmentDirectory, log: &Logger) {
+    if let Err(error) = original::retire(home)
+        && Original::of(home).is_some_and(|original| original.awaits_retirement())
+        && std::env::var_os(enrolment::ENVIRONMENT_FILE).is_none()
+    {
+        warn!(log, "the imported file cannot be renamed, so programs that open it get OLD data"; "why" => %error);
     }
 }
 

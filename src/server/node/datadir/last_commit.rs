@@ -92,6 +92,15 @@ impl LastCommitMark {
     }
 }
 
+/// Whether the marker beside `former` names a commit that the directory `copy` lacks.
+pub fn lacks_last_commit_of(copy: &Path, former: &Path) -> bool {
+    let line = Marker::read(LastCommitMark::new(former).path).and_then(|it| it.field(COMMIT_KEY));
+    let disk_id = line.and_then(|line| Some(line.to_str()?.split_once(' ')?.0.to_owned()));
+    let last = disk_id.and_then(|id| LastCommitMark::new(former).read(&id));
+    let copy = crate::enrolment::home::EnrolmentDirectory::new(copy).ok();
+    last.zip(copy).is_some_and(|(last, copy)| FileEnds::read(&copy).end_before(last).is_some())
+}
+
 /// The checked disk reads only what was verified.
 fn unchecked(directory: &PreparedDataDirectory) -> &dyn Disk {
     directory.disk.under().unwrap_or(&*directory.disk)

@@ -22,7 +22,6 @@ use packmaster_proto::control::Imported;
 use slog::{Logger, info, warn};
 
 use super::identity::{self, DiskIdentity, IdentityError};
-use super::import_mark::ImportMarkerFile;
 use crate::config::{Config, Member};
 use crate::disk::posix::{DirLock, PosixDisk};
 use crate::system::wall_us;
@@ -46,13 +45,6 @@ pub enum PrepareError {
          commits", path.display()
     )]
     ImportInUse { path: PathBuf },
-    #[error(
-        "the data directory {} is missing or empty, although {} was imported into it before. That file lacks all \
-         commits since the import. Mount the disk, or put the directory back. If it is lost and the cluster has other \
-         members, follow \"A lost disk\" in guides/trouble.md. To import the file again on purpose: rm {mark}",
-        data.display(), path.display()
-    )]
-    ImportedBefore { path: PathBuf, data: PathBuf, mark: String },
 }
 
 fn import_error_advice(error: &io::Error) -> &'static str {
@@ -103,16 +95,11 @@ pub fn prepare(
 
 /// Fails if a first start would refuse the import. Creates nothing.
 pub fn check_import(config: &Config) -> Result<(), PrepareError> {
-    let marker = ImportMarkerFile::for_single_node(config);
-    marker.iter().try_for_each(ImportMarkerFile::refuse_repeated_import)?;
     config.import.iter().try_for_each(|path| open_unless_server_holds(path).map(drop))
 }
 
 /// The first step of [`prepare`]: creates and locks the directory.
 pub fn lock(config: &Config) -> Result<(Arc<CheckedDisk>, DirLock), PrepareError> {
-    if let Some(mark) = ImportMarkerFile::for_single_node(config) {
-        mark.refuse_repeated_import()?;
-    }
     create_private_dir(&config.data)
         .map_err(|source| PrepareError::Make { path: config.data.clone(), source })?;
     let disk = PosixDisk::new(&config.data).private();
@@ -149,8 +136,11 @@ pub(crate) fn prepare_locked(
         // imported again.
         let new = !known.born && !RaftLog::exists(&*disk)?;
         let copied = if new { import(&*disk, path)? } else { None };
-        imported = ImportMarkerFile::for_single_node(config)
-            .and_then(|mark| mark.write_and_report_import(copied.is_some(), log));
+        let is_single = config.members.len() == 1 && config.join.is_none();
+        imported = copied.filter(|_| is_single).map(|_| Imported {
+            file: std::path::absolute(path).unwrap_or(path.clone()).to_string_lossy().into_owned(),
+            wall_us: wall_us(),
+        });
         match copied {
             None => {
                 info!(log, "nothing is imported: the data directory already has data"; "import" => path.display());
@@ -305,10 +295,10 @@ mod tests {
                 "enrolment/commits.rs",
                 "enrolment/copy.rs",
                 "enrolment/copy/replaced.rs",
+                "enrolment/database_mark.rs",
                 "enrolment/home.rs",
                 "enrolment/markers.rs",
                 "enrolment/redeem.rs",
-                "node/datadir/import_mark.rs",
                 "node/datadir/prepare.rs",
                 "node/disk_space.rs",
                 "node/init.rs",
@@ -329,6 +319,7 @@ mod tests {
                     "archive/encoding.rs",
                     "node/admin/restore.rs",
                     "config/file.rs",
+                    "enrolment/original.rs",
                     "enrolment/token.rs",
                     "security/pem.rs",
                     "disk/posix.rs",

@@ -1,5 +1,6 @@
 //! Mounts, unmounts, links and renames put other directories at the path of a running or stopped node: stale copies
-//! with its disk id, newer ones, and empty ones. An acknowledged commit that was in some file stays in some file.
+//! with its disk id, newer ones, and empty ones. An acknowledged commit that was in some file stays in some file,
+//! and no node takes a commit while it can know that one is missing.
 //!
 //! The node may exit, refuse to start, or stop serving. The mounts are bind mounts in a mount namespace that only the
 //! host's commands enter. So the check, which runs outside, also sees the files that a mount hides.
@@ -93,7 +94,20 @@ impl ChangingHost {
         if !node.is_running() {
             println!("  refused: {}", node.text().trim());
         }
+        let printed = node.text();
         self.node = Some(node);
+        // A hurried operator calls every directory moved.
+        if printed.contains("If it has moved: ")
+            && self
+                .hosts
+                .attempt(
+                    0,
+                    &self.inside(&format!("packmaster ctl copy replace-original --data {DATA}")),
+                )
+                .is_ok()
+        {
+            self.start(limit);
+        }
     }
 
     /// Ends the node with a signal or as `kill -9` does, unless it has exited.
@@ -101,6 +115,7 @@ impl ChangingHost {
         let is_gentle = self.one_in(2);
         let Some(mut node) = self.node.take() else { return };
         println!("{}", if is_gentle { "stop" } else { "kill" });
+        self.orders.note_exit(is_gentle && node.is_running());
         if is_gentle && node.is_running() {
             node.stop();
         }
@@ -200,7 +215,8 @@ impl ChangingHost {
         self.stop();
         self.start(START_LIMIT);
         let pack_count = self.rng.index(3);
-        if self.orders.commit(&self.hosts) {
+        if self.orders.commit(&self.hosts) || self.accept_loss() && self.orders.commit(&self.hosts)
+        {
             for _ in 0..pack_count {
                 if let Err(why) = self.hosts.attempt(0, &self.inside("packmaster ctl pack --wait"))
                 {
@@ -209,6 +225,16 @@ impl ChangingHost {
             }
         }
         self.check();
+    }
+
+    /// Returns whether the operator has done so.
+    fn accept_loss(&mut self) -> bool {
+        let line = self.inside(&format!("packmaster ctl accept-loss --data {DATA}"));
+        let is_accepted = self.one_in(2) && self.hosts.attempt(0, &line).is_ok();
+        if is_accepted {
+            self.orders.note_accepted_loss();
+        }
+        is_accepted
     }
 
     #[track_caller]

@@ -18,6 +18,10 @@ const SEARCH_LIMIT: Duration = Duration::from_secs(10);
 pub struct Orders {
     attempt_count: usize,
     acknowledged: Vec<String>,
+    /// The number of the last order that the running process has acknowledged.
+    last_of_process: Option<usize>,
+    /// The orders that every later start knows of: the first one, and the last one before a clean exit.
+    proved: Vec<usize>,
 }
 
 impl Orders {
@@ -32,13 +36,35 @@ from durus.connection import Connection
 from durus.persistent_dict import PersistentDict
 durus.serialize.WRITE_COMPRESSED_STATE_PICKLES = False
 storage = ClientStorage(port=2972); storage.s.settimeout(3); c = Connection(storage)
-c.root[{}] = PersistentDict(marker='{marker}'); c.commit()",
+c.root[{}] = PersistentDict(marker='{marker}'); c.commit(); print(*c.root)",
             self.attempt_count
         );
-        let is_acknowledged = hosts.attempt(0, &format!("python -c \"{code}\"")).is_ok();
+        let present = hosts.attempt(0, &format!("python -c \"{code}\""));
+        let is_acknowledged = present.is_ok();
+        present.iter().for_each(|present| self.check_none_is_ignored(present));
         println!("  {marker}: {}", if is_acknowledged { "acknowledged" } else { "no answer" });
         self.acknowledged.extend(is_acknowledged.then_some(marker));
         is_acknowledged
+    }
+
+    /// The property: no node takes a commit while it can know that an acknowledged one is missing.
+    fn check_none_is_ignored(&mut self, present: &str) {
+        let is_missing = |order: &&usize| !present.split(' ').any(|key| key == order.to_string());
+        let missing = Vec::from_iter(self.proved.iter().filter(is_missing));
+        assert!(missing.is_empty(), "a node has taken a commit without the orders {missing:?}");
+        self.proved.extend(self.acknowledged.is_empty().then_some(self.attempt_count));
+        self.last_of_process = Some(self.attempt_count);
+    }
+
+    pub fn note_exit(&mut self, is_clean: bool) {
+        if let Some(last) = self.last_of_process.take().filter(|_| is_clean) {
+            self.proved.truncate(1);
+            self.proved.push(last);
+        }
+    }
+
+    pub fn note_accepted_loss(&mut self) {
+        self.proved.truncate(1);
     }
 
     /// The property: each acknowledged order is in some file below `top`.

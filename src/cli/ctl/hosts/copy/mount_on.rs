@@ -12,7 +12,7 @@ use packmaster_core::datadir::identity;
 use packmaster_core::next_step::quoted;
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::disk::private::sync_dir;
-use packmaster_server::enrolment::creation_mark::CreationMark;
+use packmaster_server::enrolment::database_mark::DatabaseMark;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::enrolment::kind::{DirectoryKind, End, Replacement};
 use packmaster_server::enrolment::records::Records;
@@ -134,7 +134,7 @@ fn retire(original: &EnrolmentDirectory, mount_point: &Path) -> Result<Option<Pa
     mount_mark::mark_disk(mount_point, original.path(), None)?;
     // The node itself may not be allowed to write the marker that protects it from a wrong, empty disk.
     if !original.has_metadata() && !copy::has_other_members(original) {
-        CreationMark::by_hand(original.path(), None).write()?;
+        DatabaseMark::new(original.path(), None, None).write()?;
     }
     rename_and_leave_mount_point(mount_point)
 }

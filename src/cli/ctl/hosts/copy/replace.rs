@@ -1,6 +1,6 @@
-//! `ctl copy replace-original`: completes the move of a node's directory.
+//! `ctl copy replace-original`: completes the move of a directory. It examines only the recorded path.
 //!
-//! All checks come before the first change. The answer is recorded after the originals are marked, so that an
+//! All checks come before the first change. The answer is recorded after the original is marked, so that an
 //! interrupted command can be repeated.
 
 use std::path::Path;
@@ -8,20 +8,20 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, bail, ensure};
 use packmaster_core::admin::model::Status;
-use packmaster_core::admin::problems::{DIRECTORY_COPIED_CODE, ORIGINAL_MISSING_CODE};
+use packmaster_core::admin::problems::DIRECTORY_COPIED_CODE;
 use packmaster_core::control::ARCHIVE_URL;
 use packmaster_core::datadir::identity;
 use packmaster_core::datadir::orphans::ORPHANS_DIRECTORY;
-use packmaster_core::next_step::quoted;
 use packmaster_core::storage::promise;
 use packmaster_server::disk::posix::DirLock;
 use packmaster_server::enrolment::commits::{Evidence, has_all_commits};
+use packmaster_server::enrolment::copy;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
-use packmaster_server::enrolment::records::{Answer, Records};
-use packmaster_server::enrolment::{copy, twin};
+use packmaster_server::enrolment::kind::{DirectoryKind, End};
+use packmaster_server::enrolment::records::{Answer, Records, end_beside};
 use packmaster_server::node::admin::archiver::TAKEOVER_MARKER_FILE;
+use packmaster_server::node::datadir::last_commit;
 use packmaster_server::root::give_to_owner;
-use rustix::fs::{Access, access};
 
 use super::{shown, wait_until};
 use crate::client::host;
@@ -50,28 +50,25 @@ pub(super) fn run(
     let path = shown(home);
     let records = Records::read(home);
     ensure!(!records.is_new_database_ordered, "{path} is becoming a new database");
-    ensure!(
-        records.has_come_from_elsewhere(),
-        "{path} is not a copy of a directory of this host, so there is nothing to replace. Name the copy with --data. \
-         A directory that a link or a mount keeps at its former path needs no such command"
-    );
-    let originals = copy::originals_to_replace(home, &host::directories_in_use());
-    // An original on a read-only disk was not marked, and may have become writable since.
-    let can_be_marked =
-        |original: &EnrolmentDirectory| access(original.path(), Access::WRITE_OK).is_ok();
-    let mut lines = if records.answer == Some(Answer::ReplacesOriginal)
-        && !originals.iter().any(can_be_marked)
-    {
-        vec![format!("{path} has replaced its original already.")]
-    } else {
-        replace(home, &originals, accepts_loss)?
+    let mut lines = match records.recorded_original() {
+        Some(original) => {
+            let lock = records.former_place.map(|_| copy::lock(home)).transpose();
+            let _lock = lock.with_context(|| format!("stop the node in {path} first"))?;
+            replace(home, &original, accepts_loss)?
+        }
+        None if records.answer() == Some(Answer::ReplacesOriginal) => {
+            vec![format!("{path} has replaced its original already.")]
+        }
+        None => bail!(
+            "{path} is not a copy: it has last run at this path, so there is nothing to replace. Name the copy with \
+             --data. A directory that a link or a mount keeps at its former path needs no such command"
+        ),
     };
     let is_stopped = || process::find_pid_using(home).is_none();
     let start = || is_stopped().then(|| format!("To start it: {}", host::start_command(home)));
     lines.extend(service::move_left_unit(home)?.or_else(start));
     let is_copy = |status: Status| {
-        let mut codes = status.problems.iter().map(|problem| problem.code.as_str());
-        codes.any(|code| [DIRECTORY_COPIED_CODE, ORIGINAL_MISSING_CODE].contains(&code))
+        status.problems.iter().any(|problem| problem.code == DIRECTORY_COPIED_CODE)
     };
     wait_until(deadline, "the node has not noticed", || {
         !host::running_in(home).is_some_and(|node| is_copy(node.status))
@@ -82,32 +79,60 @@ pub(super) fn run(
 /// Returns the lines to print.
 fn replace(
     home: &EnrolmentDirectory,
-    originals: &[EnrolmentDirectory],
+    original: &EnrolmentDirectory,
     accepts_loss: bool,
 ) -> Result<Vec<String>> {
-    let path = shown(home);
-    let stopped = originals.iter().map(|original| check(home, original, accepts_loss));
-    let stopped = stopped.collect::<Result<Vec<_>>>()?;
-    let mut places =
-        copy::missing_originals(home).into_iter().chain(Records::read(home).former_place);
-    let missing = places.rfind(|place| !place.has_metadata());
-    copy::record_place(home, originals)?;
-    twin::record_as_stand_in(home, originals);
-    let mut lines = vec![format!("{path} has replaced its original.")];
-    for original in &stopped {
+    let (path, from) = (shown(home), shown(original));
+    let kind = DirectoryKind::of(original);
+    let identity = |home: &EnrolmentDirectory| std::fs::read(home.path().join(identity::NAME)).ok();
+    // The original may have got a new CA since the copy was made.
+    let is_same_node = original.is_copy_of(home)
+        || identity(home).is_some_and(|own| Some(own) == identity(original));
+    let is_there = is_same_node && !matches!(kind, DirectoryKind::Unmounted(_));
+    let ended = |end: End| match &end {
+        End::Replaced(replacement) if replacement.copy.is_same(home) => None,
+        _ => Some(end.notice(original)),
+    };
+    let doubt = match kind {
+        DirectoryKind::Unmounted(disk) => Some(disk.notice(original.path())),
+        DirectoryKind::CannotTell(why) => {
+            Some(original.check_access().err().map_or(why, |why| why.to_string()))
+        }
+        DirectoryKind::Ended(end) if is_there => ended(end),
+        _ if is_there => None,
+        _ if last_commit::lacks_last_commit_of(home.path(), original.path()) => Some(format!(
+            "the node has had later commits in {from}. Mount its disk, or find that directory"
+        )),
+        _ => end_beside(original, home).and_then(ended),
+    };
+    if let Some(doubt) = doubt.as_ref().filter(|_| !accepts_loss) {
+        let anyway = command_line_with_flag("--accept-loss");
+        bail!(
+            "{path} may lack commits, so nothing is replaced: {doubt}\nOnly to give up any such commits: {anyway}"
+        );
+    }
+    copy::refuse_shared_data_file(home, original)?;
+    let stopped = is_there.then(|| check(home, original, accepts_loss)).transpose()?;
+    if is_there || accepts_loss {
         allow_new_timeline(home)?;
-        lines.push(retire(original, home)?);
-        lines.extend(advise_peer_address(home, original.home));
     }
-    if let Some(missing) = missing.filter(|_| stopped.is_empty()) {
-        lines.push(format!(
-            "{} is not there, so its commits were not compared. If it comes back, such as with its disk, do not \
-             start it.",
-            shown(&missing)
-        ));
-    }
-    copy::record_answer(home, Answer::ReplacesOriginal)?;
-    Ok(lines)
+    let marked = copy::mark_as_replaced(original, is_there, home);
+    copy::record_move(home, original)?;
+    let keep = stopped.as_ref().and_then(|original| reason_to_keep(original, home));
+    let fate = match marked {
+        _ if !is_there => format!(
+            "{from} is not there, so nothing was compared. If it comes back, do not start it."
+        ),
+        Ok(()) => {
+            format!("{from} no longer starts. {}", keep.unwrap_or("It can be deleted.".into()))
+        }
+        Err(why) => format!(
+            "{from} cannot be marked as replaced ({why}), so it could start again with old data. Unmount its disk, and \
+             remove that from /etc/fstab. {}",
+            keep.unwrap_or_default()
+        ),
+    };
+    Ok(vec![format!("{path} has replaced its original."), fate.trim_end().to_owned()])
 }
 
 pub(super) fn check<'a>(
@@ -122,6 +147,13 @@ pub(super) fn check<'a>(
         let stop = unit.map(|unit| format!(" ({})", unit.systemctl_command_line("stop")));
         format!("the original in {from} must be stopped first{}", stop.unwrap_or_default())
     })?;
+    if !home.is_node() && home.has_metadata() {
+        ensure!(
+            process::find_pid_using(original).is_none(),
+            "the proxy in {from} must be stopped first"
+        );
+        return Ok(StoppedOriginal { home: original, evidence: Evidence::Yes, _lock: lock });
+    }
     ensure!(
         copy::stored_state(home).is_some() || copy::stored_state(original).is_none(),
         "{path} is an incomplete copy: its Raft log is missing or damaged. Nothing is replaced. Copy {from} again, \
@@ -173,34 +205,10 @@ pub(super) fn reason_to_keep(
     keep.map(|why| format!("Keep it: {why}."))
 }
 
-/// Marks the original, and says what may become of it.
-fn retire(original: &StoppedOriginal<'_>, home: &EnrolmentDirectory) -> Result<String> {
-    let from = shown(original.home);
-    let keep = reason_to_keep(original, home).map(|sentence| format!(" {sentence}"));
-    Ok(match copy::mark_as_replaced(original.home, home)? {
-        None => format!("{from} no longer starts.{}", keep.unwrap_or(" It can be deleted.".into())),
-        Some(why) => format!(
-            "{from} cannot be marked as replaced ({why}), so it could start again with old data. Unmount its disk, and \
-             remove that from /etc/fstab.{}",
-            keep.unwrap_or_default()
-        ),
-    })
-}
-
 fn has_own_orphans(original: &EnrolmentDirectory, copy: &EnrolmentDirectory) -> bool {
     let [theirs, ours] = [original, copy].map(|home| home.path().join(ORPHANS_DIRECTORY));
     let mut orphans = Path::read_dir(&theirs).into_iter().flatten().flatten();
     orphans.any(|orphan| !ours.join(orphan.file_name()).exists())
-}
-
-/// A copy that has run beside its original has other ports than the proxies know.
-fn advise_peer_address(home: &EnrolmentDirectory, original: &EnrolmentDirectory) -> Option<String> {
-    let peer = |home: &EnrolmentDirectory| Some(home.read_node().ok()?.check().ok()?.listen.peer);
-    let known = peer(original).filter(|known| Some(known) != peer(home).as_ref())?;
-    let has_invited = !original.metadata().ok()?.is_private;
-    has_invited.then(|| {
-        format!("So that its proxies find this node, start it with --peer {}", quoted(&known))
-    })
 }
 
 /// A restart or a pack of a single original has changed its archive, although there was no commit.

@@ -77,6 +77,12 @@ pub(super) fn classify_backup_name(name: &str, origin: Option<Origin>) -> Option
     kinds.into_iter().find(|kind| kind.file_name_suffix() == suffix).map(BackupNameKind::Own)
 }
 
+/// The first digits of the id of the cluster whose backup has this name.
+pub(super) fn cluster_id_in_name(name: &str) -> Option<&str> {
+    let tag = name.strip_circumfix("backup-", ".durus")?.split('-').nth(1)?;
+    (tag.len() == TAG_LEN && tag.bytes().all(|digit| digit.is_ascii_hexdigit())).then_some(tag)
+}
+
 pub(super) fn date_in_name(name: &str) -> Date {
     let stamp =
         name.split(['-', '.']).nth(1).and_then(|stamp| PrimitiveDateTime::parse(stamp, STAMP).ok());

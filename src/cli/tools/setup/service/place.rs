@@ -133,6 +133,7 @@ pub(super) fn existing_or_new_unit(home: &EnrolmentDirectory) -> Result<SystemdU
     if let Some(unit) = super::moving::own_or_left_unit(home) {
         return Ok(unit);
     }
+    let home = &home.resolved();
     let usual = default_unit_name(home)?;
     let role = home.identity()?.role;
     if let Some((name, file)) = packaged_unit_and_drop_in(role).filter(|(_, file)| !file.exists()) {

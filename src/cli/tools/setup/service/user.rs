@@ -94,7 +94,7 @@ pub(super) fn choose_non_root_user(plan: &SystemdUnitSpec) -> Result<ServiceUser
     let packaged =
         Account::lookup_by_name(packaged_service_name(role)).filter(|_| is_packaged_program(role));
     let original = home.metadata()?.original;
-    let of_file = original.and_then(|file| Account::lookup_by_uid(owner_of(&file.path).ok()?.uid));
+    let of_file = original.and_then(|file| Account::lookup_by_uid(file.metadata()?.uid()));
     let of_sudo =
         std::env::var("SUDO_UID").ok().and_then(|uid| Account::lookup_by_uid(uid.parse().ok()?));
     let accounts = Vec::from_iter(
@@ -185,7 +185,8 @@ fn change_uid_advice(unit: &SystemdUnit, account: &Account) -> String {
 fn move_directory_advice(home: &EnrolmentDirectory) -> String {
     let new = Path::new("/var/lib").join(home.path().file_name().unwrap_or_default());
     format!(
-        "sudo test ! -e {1} && sudo {2} service --remove {0} && sudo mv -T {0} {1} && {3}",
+        "sudo test ! -e {1} && sudo {2} service --remove {0} && sudo mv -T {0} {1} && sudo {2} ctl copy \
+         replace-original --data {1} && {3}",
         quoted_path(home.path()),
         quoted_path(&new),
         sudo::program_path_for_sudo(),

@@ -88,10 +88,6 @@ const BESIDE_THE_VERDICT: &[(&str, Damage)] = &[
         archive(view).error = "not written".into();
         report(view, 1).enrolment.as_mut().unwrap().copy_of = "/srv/site/shop.packmaster".into();
     }),
-    ("newer_directory", |view| {
-        enrol(view, &[1]);
-        report(view, 1).enrolment.as_mut().unwrap().twin = Some(Default::default());
-    }),
     ("archive_damaged", |view| archive(view).fault = "a piece is missing".into()),
     ("archive_behind", |view| archive(view).current_wall_us -= HOUR_US),
     ("archive_behind", |view| {
@@ -143,20 +139,11 @@ const BESIDE_THE_VERDICT: &[(&str, Damage)] = &[
 ];
 
 #[test]
-fn a_missing_original_is_named_and_does_not_fail_the_check() {
+fn an_imported_file_that_a_service_cannot_retire_is_named_and_does_not_fail_the_check() {
     let mut view = cluster(3);
     enrol(&mut view, &[1, 2, 3]);
-    report(&mut view, 1).enrolment.as_mut().unwrap().missing_original = "/srv/old".into();
-    assert_eq!(codes(&view), ["original_missing"]);
-    assert_eq!(render::exit_code_and_line(&status(&view)).0, 0);
-}
-
-#[test]
-fn a_lock_that_may_be_on_the_imported_file_is_named_and_does_not_fail_the_check() {
-    let mut view = cluster(3);
-    enrol(&mut view, &[1, 2, 3]);
-    report(&mut view, 1).enrolment.as_mut().unwrap().original_maybe_used = "/srv/shop.durus".into();
-    assert_eq!(codes(&view), ["original_file_doubtful"]);
+    report(&mut view, 1).enrolment.as_mut().unwrap().original_unretired = "/srv/shop.durus".into();
+    assert_eq!(codes(&view), ["original_file_in_place"]);
     assert_eq!(render::exit_code_and_line(&status(&view)).0, 0);
 }
 

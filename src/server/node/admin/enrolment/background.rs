@@ -20,12 +20,11 @@ use super::{
     recovery, sharing,
 };
 use crate::config::{OneOrMore, host_and_port};
-use crate::enrolment::home::EnrolmentDirectory;
 use crate::enrolment::ledger::EnrolmentLedger;
-use crate::enrolment::original::Usage;
+use crate::enrolment::original::Original;
 use crate::enrolment::records::Records;
 use crate::enrolment::renewal::{self, CERT_REFRESH_INTERVAL, FailureChangeLogger};
-use crate::enrolment::{EnrolmentError, Result, copy, twin};
+use crate::enrolment::{ENVIRONMENT_FILE, EnrolmentError, Result, copy};
 use crate::node::admin::admin_gateway::AdminGateway;
 use crate::outln;
 use crate::runtime::reactor::InputSender;
@@ -146,13 +145,8 @@ fn print_readiness(console: &mut Option<ReadinessPrinter>, status: Option<&Statu
 
 fn warn_of_new_problems(report: &EnrolmentReport, previous: &EnrolmentReport, log: &Logger) {
     if report.original_used != previous.original_used && !report.original_used.is_empty() {
-        warn!(log, "a program still uses the imported file: what it writes to that file does NOT reach \
-            the cluster. Stop that program. Renaming the file ends this warning";
-            "file" => &report.original_used);
-    }
-    if let Some(twin) = report.twin.as_ref().filter(|_| previous.twin.is_none()) {
-        warn!(log, "another directory of this node may have commits that this node lacks: see \
-            `packmaster status`"; "directory" => &twin.path);
+        warn!(log, "a program has written to the imported file: those commits do NOT reach the cluster. See \
+            `packmaster status`"; "file" => &report.original_used);
     }
     if report.key_error != previous.key_error && !report.key_error.is_empty() {
         warn!(log, "this node cannot use its copy of the CA key"; "why" => &report.key_error);
@@ -161,12 +155,13 @@ fn warn_of_new_problems(report: &EnrolmentReport, previous: &EnrolmentReport, lo
 
 fn build_enrolment_report(this: &EnrolmentService) -> Result<EnrolmentReport> {
     let bundle = TrustBundle::read(&this.directory.tls())?;
-    let imported = this.directory.metadata()?.original.map(|file| (file.usage(), file.path));
-    let imported_if = |wanted: Usage| {
-        let file = imported.as_ref().filter(|(usage, _)| *usage == wanted);
-        file.map_or_else(String::new, |(_, path)| path.display().to_string())
+    let imported = Original::of(&this.directory);
+    let imported_if = |is_meant: fn(&Original) -> bool| {
+        imported
+            .as_ref()
+            .filter(|file| is_meant(file))
+            .map_or_default(|file| file.path.display().to_string())
     };
-    let twin = twin::report(&this.directory).map(Box::new);
     let issuer = lock(&this.issuer);
     let has_key = issuer.has_key();
     let key_error = if has_key { None } else { issuer.ca_key_error() };
@@ -177,9 +172,6 @@ fn build_enrolment_report(this: &EnrolmentService) -> Result<EnrolmentReport> {
     let refused_caller =
         lock(&this.refused_handshakes).persistently_failing_ip(Instant::now().into_std());
     let original = this.original();
-    let path_of = |home: Option<EnrolmentDirectory>| {
-        home.map_or_else(String::new, |home| home.path().display().to_string())
-    };
     Ok(EnrolmentReport {
         refused_caller: refused_caller.map_or_default(|caller| caller.to_string()),
         authority: HEXLOWER.encode(&bundle.newest().fingerprint),
@@ -193,11 +185,11 @@ fn build_enrolment_report(this: &EnrolmentService) -> Result<EnrolmentReport> {
         has_originals_address: original
             .as_ref()
             .is_some_and(|it| copy::have_same_address(it, &this.directory)),
-        copy_of: path_of(original),
-        missing_original: path_of(copy::missing_original_of_running(&this.directory)),
-        original_used: imported_if(Usage::Used),
-        original_maybe_used: imported_if(Usage::CannotTell),
-        twin,
+        copy_of: original.map_or_default(|home| home.path().display().to_string()),
+        original_used: imported_if(Original::has_other_database),
+        original_unretired: imported_if(|file| {
+            file.awaits_retirement() && std::env::var_os(ENVIRONMENT_FILE).is_some()
+        }),
     })
 }
 
