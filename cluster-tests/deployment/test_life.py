@@ -129,6 +129,7 @@ def install(life):
             assert 'Ready: ' in said and 'Ready: ' in life.sh(host, command.replace('TOKEN', token))
             assert life.pid(host) == pid, 'the same command has restarted it'
             assert root(host, 'ps -o user= -C packmaster').split() == ['ann']
+    assert life.db1.path('/srv/shop.durus').is_symlink()
     assert life.status(life.db3)['survives_failures'] == 1, 'the commands have returned too early'
     wait_for('the archive', lambda: life.status(life.db1)['backups']['archive']['verified'])
     assert life.status(life.db1)['next'] == []
@@ -261,8 +262,8 @@ def mistakes(life):
     assert 'run this command as root' in life.fails(host, 'packmaster serve --file /srv/other.durus --service')
     assert root(host, 'cat /srv/other.packmaster/packmaster.toml') == config
     life.sh(host, 'mkdir /srv/copy && cp -a /srv/other.* /srv/copy 2>/dev/null || true')
-    assert 'Two copies' in life.fails(host, serve.replace('/srv/', '/srv/copy/'))
-    assert 'is a copy' in life.fails(host, 'cd /srv/copy; packmaster leave')
+    assert 'was moved or copied' in life.fails(host, serve.replace('/srv/', '/srv/copy/'))
+    assert 'was moved or copied' in life.fails(host, 'cd /srv/copy; packmaster leave')
     life.sh(host, 'packmaster ctl config set archive.url /tmp/archive')
     wait_for('the refusal', lambda: 'private /tmp' in (life.status(host)['backups']['archive']['error'] or ''))
     host.power_off()

@@ -11,6 +11,7 @@ import sys
 
 from common import BINARY, DEPLOY, Failed, Scene, attempt, need, run, step, wait_for
 from hosts import Lan
+from previous import previous_release
 
 # What the operator does with $OLD and $NEW, and the path under which the node is found afterwards.
 WAYS = {
@@ -208,6 +209,47 @@ def move_single_nodes(lan):
         site.move(way)
 
 
+def move_from_stock_durus_back_and_again(lan):
+    """The site's jobs keep the path of the file. The first service is one of the previous release."""
+    step('from stock Durus, back, and again')
+    db1 = lan.hosts['db1']
+    blank(db1)
+    file, serve = db1.path('/srv/shop.durus'), 'packmaster serve --file /srv/shop.durus --service'
+
+    def keys(source, *new):
+        return set(run('nsenter', '--net', f'--target={db1.init()}', sys.executable, '-c', CLIENT, source, *new).split())
+
+    def check_that_jobs_fail():
+        assert shell(db1, 'cp shop.durus nightly.durus')[0] != 0
+        assert 'no longer the database' in shell(db1, 'packmaster replicate -s shop.durus -d replica.durus')[1]
+        assert attempt(sys.executable, '-m', 'durus', '-p', '--file', file).returncode != 0
+
+    keys(file, 'stock')
+    shutil.copy(previous_release(), db1.path('/usr/local/bin/packmaster'))
+    must(db1, serve)
+    keys('proxy', 'previous')
+    must(db1, 'systemctl stop packmaster')
+    shutil.copy(BINARY, db1.path('/usr/local/bin/packmaster'))
+    must(db1, 'systemctl start packmaster')
+    advice = wait_for('the advice', lambda: re.search(r'sudo (packmaster service \S+)', must(db1, 'packmaster status')))
+    must(db1, advice[1])
+    for round_name in ['second', 'third']:
+        check_that_jobs_fail()
+        wait_for('no problem', lambda: 'imported file' not in must(db1, 'packmaster status'))
+        expected = keys('proxy', f'before the {round_name}') | {round_name}
+        must(db1, advice_in(must(db1, 'packmaster leave shop.durus')))
+        keys(file, round_name)
+        must(db1, re.search('first run: (.*)', shell(db1, serve)[1])[1])
+        must(db1, serve)
+        assert keys('proxy') == expected >= {'stock', 'previous'}
+    check_that_jobs_fail()
+    step('a database in place of the link')
+    must(db1, 'systemctl stop packmaster; rm shop.durus; cp shop.durus.before-packmaster shop.durus')
+    assert shell(db1, 'systemctl start packmaster')[0] != 0
+    must(db1, re.search("node's data: (.*)", shell(db1, 'packmaster service')[1])[1] + '; packmaster service')
+    assert keys('proxy') == expected and file.is_symlink()
+
+
 def move_members_and_the_proxy(lan):
     db1, db2, db3, app = lan.hosts.values()
     blank(db1, db2, db3, app)
@@ -239,5 +281,6 @@ with Scene('moves') as scene:
     hosts = Lan(scene.home / 'hosts')
     scene.callback(hosts.down)
     hosts.up()
+    move_from_stock_durus_back_and_again(hosts)
     move_single_nodes(hosts)
     move_members_and_the_proxy(hosts)
