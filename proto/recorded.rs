@@ -100,6 +100,8 @@ messages!(
     control::SpaceReport,
     control::TailLost,
     control::LostEnd,
+    control::LossEvidence,
+    control::Acceptance,
     proxy::LinkMessage,
     replication::Arrival,
     proxy::Load,

@@ -487,6 +487,11 @@ mutants! {
     // A proxy and a rollback.
     FormerVotersFollowed: "a proxy follows no node with older voters than it has served", "packmaster 0.6.0";
     KnownVotersForgotten: "a proxy's next process knows which voters it has served", "packmaster 0.6.0";
+    // A single node that once had more.
+    CommitsDespiteMissingOnes: "a single node that knows of missing commits takes none", "packmaster 0.9.0";
+    PackDespiteMissingCommits: "a single node that knows of missing commits does not pack", "packmaster 0.9.0";
+    MissingCommitsForgotten: "a node's next process knows that commits are missing", "design";
+    AcceptedLossStopsAgain: "an acceptance covers the commits that are reported later", "design";
     // Work without end, and waits without end.
     DamagedBaseRelisted: "a base that could not be listed is not read for every request", "packmaster 0.8.0";
     RepairedBaseUnlisted: "a repaired base can be listed again", "design";

@@ -40,6 +40,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use packmaster_proto::admin::AdminRequest;
 use packmaster_proto::admin::admin_request::Verb;
+use packmaster_proto::control::TransactionEnd;
 use packmaster_proto::control::{Member, MemoryLimit};
 use slog::Logger;
 
@@ -97,6 +98,8 @@ pub struct Proxy {
     rollback_probe: Option<reset::EpochResetProbe>,
     /// The newest epoch when an administrator accepted a rollback. Its loss need not be reported.
     given_up_epoch: Option<Epoch>,
+    /// The last transaction that a node has sent. It outlasts the enrollment, and tells a single node of a loss.
+    last_seen: Option<TransactionEnd>,
     /// A node refuses this proxy because their clusters have different names.
     is_refused_by_other_cluster: bool,
     cache: ProxyRecordCache,
@@ -176,6 +179,7 @@ impl Proxy {
             enrollment: ProxyRegistration::new(setup.id.for_proxy(), &setup),
             rollback_probe: None,
             given_up_epoch: None,
+            last_seen: None,
             is_refused_by_other_cluster: false,
             cache: ProxyRecordCache::new(setup.cache_bytes_max),
             sync_confirmer: SyncConfirmer::default(),

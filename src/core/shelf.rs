@@ -20,6 +20,7 @@ mod adopt;
 pub mod compare;
 pub mod damage;
 mod index;
+pub mod missing;
 mod offset_map;
 mod open;
 mod scan;

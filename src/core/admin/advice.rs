@@ -174,7 +174,7 @@ pub fn advice(view: &ClusterView, status: &Status) -> Vec<Advice> {
         all_advice.push(Advice::GoOnWithMajority { away: status.durability_now.awaited() });
     }
     all_advice.extend(members::advise_election_without_absent_voters(view));
-    if status.verdict == Verdict::Unavailable {
+    if status.verdict == Verdict::Unavailable && view.missing_commits().is_none() {
         all_advice.push(Advice::ReadHistory);
     }
     if let Some(rescue) = advise_rescue(view) {

@@ -29,6 +29,8 @@ pub enum AdminHandlerKind {
     WayBack,
     /// The core's knowledge of the archive and of backups.
     Archive,
+    /// The core's knowledge of commits that a single node is missing.
+    MissingCommits,
     /// The core's Durus sessions, which count their clients' activity (`ctl top`).
     Top {
         /// For how many milliseconds they count.
@@ -58,6 +60,7 @@ pub fn handler_of(request: &AdminRequest) -> AdminHandlerKind {
         | Verb::NoteBackup(_)
         | Verb::NoteRefusedBackup(_)
         | Verb::TakeBackArchive(_) => AdminHandlerKind::Archive,
+        Verb::AcceptLoss(_) => AdminHandlerKind::MissingCommits,
         Verb::Top(top) => AdminHandlerKind::Top { for_ms: top.for_ms },
         Verb::ListFiles(_) | Verb::ReadFile(_) | Verb::HashFile(_) | Verb::WaitFiles(_) => {
             AdminHandlerKind::Copies

@@ -17,6 +17,7 @@ mod full;
 mod lag;
 mod load;
 mod members;
+mod missing_commits;
 mod nodes;
 mod pauses;
 mod peers;
@@ -29,6 +30,7 @@ use serde::{Deserialize, Serialize};
 use self::Severity::{Critical, Info, Warning};
 use self::full::{DISK_FULL_CODE, LARGE_COMMIT_REFUSED_CODE};
 use self::lag::{COMMITS_WAIT_CODE, NODE_UNREADY_CODE};
+use self::missing_commits::COMMITS_MISSING_CODE;
 use super::advice::{Advice, advise_asking_another_node, removals_of_absent_members};
 use super::model::{Claims, Grounds, NEW_DISK_STATE, Status, Verdict};
 use super::view::ClusterView;
@@ -36,6 +38,7 @@ use crate::next_step::{NextStep, ctl, printable, quoted};
 
 /// All kinds of problems. Within a severity, the status lists them in this order. A code never changes.
 pub const PROBLEM_KINDS: &[ProblemKind] = &[
+    problem_kind(COMMITS_MISSING_CODE, Critical, missing_commits::find_missing_commits),
     problem_kind("commits_refused", Critical, full::find_all_commits_refused),
     problem_kind(COMMITS_WAIT_CODE, Critical, lag::find_awaited_voter),
     problem_kind("unavailable", Critical, nodes::find_cluster_unavailable),
@@ -228,6 +231,8 @@ struct Finding {
     subject: Option<String>,
     text: String,
     advice: NextStep,
+    /// A remedy that loses less, if it is possible. It comes before `advice` in `next`.
+    better_advice: Option<NextStep>,
     is_added_to_summary: bool,
     is_advice_first: bool,
     is_suggested: bool,
@@ -240,6 +245,7 @@ impl Finding {
             subject: None,
             text: text.into(),
             advice,
+            better_advice: None,
             is_added_to_summary: true,
             is_advice_first: false,
             is_suggested: false,
@@ -295,9 +301,9 @@ pub(super) fn add_problems_to_status(status: &mut Status, view: &ClusterView, ad
     }
     let mut remedies = Vec::new();
     for (kind, finding) in findings {
-        let Finding { subject, text, advice, is_added_to_summary, is_advice_first, is_suggested } =
+        let Finding { subject, text, is_added_to_summary, is_advice_first, is_suggested, .. } =
             finding;
-        let advice = placed(advice);
+        let advice = placed(finding.advice);
         let problem = Problem {
             code: kind.code.to_owned(),
             severity: kind.severity,
@@ -316,7 +322,7 @@ pub(super) fn add_problems_to_status(status: &mut Status, view: &ClusterView, ad
         }
         if is_advice_first {
             steps.retain(|step| *step != advice);
-            steps.insert(0, advice.clone());
+            steps.splice(..0, finding.better_advice.into_iter().chain([advice.clone()]));
         }
         remedies.extend(kind.severity.needs_operator().then_some(advice));
         status.problems.push(problem);

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use packmaster_proto::control::proxy_trouble::Cause;
 use packmaster_proto::control::{
-    self as pb, Beat, CertificateReport, Disbelief, Imported, NodeReport, OddityKind,
+    self as pb, Beat, CertificateReport, Disbelief, Imported, LostEnd, NodeReport, OddityKind,
 };
 
 use super::model::NodeAnomalyStatus;
@@ -379,6 +379,12 @@ impl ClusterView {
     pub(crate) fn smallest_refused_commit_bytes(&self) -> Option<u64> {
         let space = self.fresh_beat(self.serving_master()?)?.space?;
         space.refuses_commits.then_some(space.refused_bytes)
+    }
+
+    /// The single node that takes no commits because it once had more, and its record of that.
+    pub(super) fn missing_commits(&self) -> Option<(&Member, &LostEnd)> {
+        let (member, beat) = self.fresh_beats().find(|(_, beat)| beat.lacks_commits)?;
+        Some((member, beat.report().files.as_ref()?.lost_end.as_ref()?))
     }
 
     /// Whether the master keeps commits from taking the room for a pack.

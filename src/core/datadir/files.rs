@@ -11,7 +11,7 @@ use crate::shelf::INDEX;
 use crate::storage::task::{
     AMNESIAC, CONFIRMED, CURRENT, FIRST, FORKED, RECOVERING, REJOINING, generation_of,
 };
-use crate::storage::{promise, reserve, synced};
+use crate::storage::{lost_end, promise, reserve, synced};
 
 /// What becomes of a file in a copy that is made a database of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,7 +61,8 @@ const FILES: &[(&str, InCopy, InRescue)] = &[
     ("new-database", Kept, Stays),
     // The history of the database.
     ("sign-*", Dropped, Stays),
-    ("lost-end", Dropped, Stays),
+    ("lost-end", Dropped, SetAside),
+    (lost_end::ACCEPT_AT_START, Dropped, Stays),
     ("archive-state", Dropped, Stays),
     ("archive-taken-over", Dropped, Stays),
     ("last-backup", Dropped, Stays),

@@ -187,6 +187,11 @@ pub fn read_cluster_and_node(disk: &dyn Disk) -> Result<Option<(String, NodeId)>
     }
 }
 
+/// The id of the disk, which its copies share. None if it cannot be read.
+pub fn read_disk_uuid(disk: &dyn Disk) -> Option<u128> {
+    u128::from_str_radix(&parse_both_files(disk).ok()?.0.disk_uuid, 16).ok()
+}
+
 /// Whether a first start has been completed in this directory.
 pub fn is_first_start_complete(disk: &dyn Disk) -> Result<bool, IdentityError> {
     Ok(any_identity_file_exists(disk)? && parse_both_files(disk)?.0.born)

@@ -41,7 +41,7 @@ use crate::delays::RetryTimer;
 use crate::node::state::{
     Action, BadMessage, Context, DiskTaskPurpose, Event, HandlerResult, IgnoreReason, Input,
     JobPurpose, LoopbackMessage, PollTiming, archive, consensus, jobs, local_file, loss_signs,
-    members, memory, peers, stop, time, voter, way_back,
+    members, memory, missing_commits, peers, stop, time, voter, way_back,
 };
 use crate::pack::{JobError, JobOutcome};
 use crate::policy::catch_up::CatchUp;
@@ -57,9 +57,10 @@ const POLL_PASSES_MAX: usize = 8;
 
 /// The polls of one pass: first those for the replicated state, then data, then clients, and last the messages to other
 /// nodes.
-const HANDLER_POLLS: [fn(&mut Core); 30] = [
+const HANDLER_POLLS: [fn(&mut Core); 31] = [
     |core| local_file::emit_durable_event_if_due(&mut core.cx),
     Core::poll_raft,
+    |core| missing_commits::poll(&mut core.cx),
     |core| voter::end_rollback_check_if_proved(&mut core.cx),
     |core| voter::form_cluster_if_all_new(&mut core.cx),
     |core| voter::propose_barrier_if_promise_lost(&mut core.cx),
@@ -477,6 +478,9 @@ impl Core {
             Handler::Archive => {
                 archive::answer(&message, cx).expect("the request is about the archive")
             }
+            Handler::MissingCommits => {
+                return missing_commits::on_accept_request(request, &message, cx);
+            }
             Handler::Top { for_ms } => return self.clients.on_top_request(request, id, for_ms, cx),
             Handler::Copies => {
                 let files =
@@ -539,6 +543,9 @@ impl Core {
             Purpose::Outdated => voter::restart_to_rejoin(cx),
             Purpose::Repair => self.repair.on_blocks_written(task, done, cx),
             Purpose::Reconstruct => self.reconstruction.on_patches_written(task, done, cx),
+            Purpose::LossAccepted { request, id } => {
+                missing_commits::on_acceptance_durable(request, id, cx)
+            }
             Purpose::Names => {
                 if let DiskTaskResult::Looked(looked) = done {
                     self.file_checker.on_checked(looked, cx);

@@ -33,7 +33,7 @@
 //! (`storage::set_aside`). A master sends that again. Without one, the nodes restore their files from each other
 //! (`reconstruct`, `put_back`). A file that lacks something before the offset that was noted as synced counts as
 //! damaged, too, even if it looks complete or as if a crash has interrupted an append. Only a single node
-//! continues with a file that is too short (`storage::lost_end`).
+//! starts with a file that is too short, and then takes no commits (`state::missing_commits`).
 //!
 //! A file that is damaged in both copies is lost. If only the link is missing, nothing is lost, provided that it is
 //! certain which file it pointed to (`links`). A link that is out of date is corrected (`stale_link`).
@@ -57,6 +57,7 @@ use crate::node::handlers::{admin, copies, heartbeats};
 use crate::node::handlers::{file_check, generations, indexer, reconstruct, repair, scrub};
 use crate::node::router::Core;
 use crate::node::state::loss_signs::LossSigns;
+use crate::node::state::missing_commits::{self, MissingCommits};
 use crate::node::state::{
     Consensus, Context, LocalFile, Peers, Setup, UnreportedCutTails, Voter, read_earlier_losses,
 };
@@ -65,7 +66,7 @@ use crate::shelf::{self, IncrementalSha1, Shelf, ShelfError};
 use crate::storage::promise::PromiseError;
 use crate::storage::synced::{self, SyncedPosition};
 use crate::storage::task::CURRENT;
-use crate::storage::{Disk, DiskError, again, disk_space, lost_end, reserve, set_aside};
+use crate::storage::{Disk, DiskError, again, disk_space, reserve, set_aside};
 use crate::types::{Epoch, NodeId, Now, Seq, Tip};
 use crate::work::StepCostCounters;
 
@@ -173,6 +174,10 @@ pub fn start_with(
     crate::storage::file_check::remove_unfinished_copies(&*disk, &now.wall_us.to_string())?;
     let OpenedDataFile { mut shelf, commit_checker: checker, reconstructed_tip } =
         open_data_file(&setup, &votes, promised, verified, hashing, now, &log)?;
+    let may_be_single = !votes.has_other_members || !setup.former_commits.is_empty();
+    let state = if may_be_single { votes.last_state() } else { None };
+    let opened = missing_commits::Start { setup: &setup, state, shelf: &shelf, promised, now };
+    let missing_commits = MissingCommits::at_start(&opened, &log)?;
     rewrite_unsynced_data(&*disk, &shelf, ended, &log)?;
     if setup.timing.pack_gain_bytes_min.is_some() {
         generations::prepare_at_start(&*disk, &shelf, promised)?;
@@ -192,7 +197,15 @@ pub fn start_with(
     shelf.cache_records(setup.record_cache_bytes);
     slog::info!(log, "started"; "generation" => shelf.generation().0, "tip" => %shelf.tip(), "promised" => promised.0);
     let control = State::new(votes.founding_members);
-    let parts = StateFromDisk { shelf, checker, raft, control, voter, unreported_cut_tails };
+    let parts = StateFromDisk {
+        shelf,
+        checker,
+        raft,
+        control,
+        voter,
+        unreported_cut_tails,
+        missing_commits,
+    };
     Ok((assemble_core(setup, parts, now, log)?, raft_log))
 }
 
@@ -248,6 +261,7 @@ struct StateFromDisk {
     control: State,
     voter: Voter,
     unreported_cut_tails: UnreportedCutTails,
+    missing_commits: MissingCommits,
 }
 
 fn assemble_core(
@@ -256,7 +270,15 @@ fn assemble_core(
     now: Now,
     log: slog::Logger,
 ) -> Result<Core, StartError> {
-    let StateFromDisk { shelf, checker, raft, control, voter, unreported_cut_tails } = parts;
+    let StateFromDisk {
+        shelf,
+        checker,
+        raft,
+        control,
+        voter,
+        unreported_cut_tails,
+        missing_commits,
+    } = parts;
     let peers =
         Peers::new(control.members().map(|member| member.id).filter(|id| *id != setup.id), now);
     let is_verified = !shelf.has_doubts() && shelf.opened_by().is_none();
@@ -279,7 +301,7 @@ fn assemble_core(
         reconstruction: reconstruct::FileReconstructor::new(set_aside::read(&*setup.disk)?),
         scrub,
         indexer: indexer::Indexer::new(file.shelf()),
-        file_checker: file_check::FilePresenceChecker::new(lost_end::read(&*setup.disk)?, now),
+        file_checker: file_check::FilePresenceChecker::new(now),
         has_more_work: false,
         last_work: Default::default(),
         controller_runner: ControllerRunner::default(),
@@ -299,6 +321,7 @@ fn assemble_core(
             acknowledged_position: Default::default(),
             unreported_cut_tails,
             loss_signs,
+            missing_commits,
             memory: Default::default(),
             damage: Default::default(),
             members: Default::default(),

@@ -29,6 +29,7 @@ pub mod local_file;
 pub mod loss_signs;
 pub mod members;
 pub mod memory;
+pub mod missing_commits;
 pub mod peers;
 pub mod readers;
 pub mod setup;

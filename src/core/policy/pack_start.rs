@@ -63,6 +63,8 @@ pub enum StartObstacle {
         "elections are paused, and a pack needs an election to finish: run `packmaster ctl resume` first"
     )]
     Paused,
+    #[error("the node is missing commits that it once had: see `packmaster status`")]
+    CommitsMissing,
     #[error("there is no second copy: wait until {0} counts as a voter, or remove it")]
     SecondVoterAwaited(String),
     #[error(
@@ -100,6 +102,10 @@ impl<'a> PackFacts<'a> {
 
     pub fn check_start(&self, purpose: Purpose) -> Result<Start, StartObstacle> {
         self.check_cluster()?;
+        let lacks_commits = self.master().is_some_and(|(_, beat)| beat.lacks_commits);
+        if purpose == Purpose::Pack && lacks_commits && !mutant!(PackDespiteMissingCommits) {
+            return Err(StartObstacle::CommitsMissing);
+        }
         let is_for_space = purpose == Purpose::Pack && self.space_cause().is_some();
         if !is_for_space || mutant!(JoinerPreventsPack) {
             self.check_no_second_voter_awaited()?;

@@ -155,6 +155,9 @@ impl Proxy {
             ping.snapshots_from_seq =
                 feed_position.map(|_| sessions.oldest_readable_seq(self.now).0);
         }
+        let (origin, _) = self.nodes.cluster_id_and_epoch();
+        ping.seen =
+            self.last_seen.map(|last| Box::new(pb::SeenTransaction { origin, last: Some(last) }));
         if self.nodes.reaches_only_other_cluster(self.now) {
             ping.stray.clone_from(&self.setup.name);
         }
@@ -432,6 +435,7 @@ impl Proxy {
             sessions.on_transaction_visible(position.seq, &oids, commit_id);
         }
         position.chain = Chain::from_slice(&feed.chain);
+        self.last_seen = feed.last.or(self.last_seen);
         position.acknowledgeable_seq = position.acknowledgeable_seq.max(Seq(feed.acknowledged_seq));
         if let Some(packed) = feed.packed {
             let generation = Generation(packed.generation);

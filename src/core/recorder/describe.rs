@@ -186,6 +186,7 @@ pub fn task(work: &DiskTask) -> String {
             let places: Vec<u64> = mend.blocks.iter().map(|(at, _)| *at).collect();
             format!("repair blocks at {places:?}")
         }
+        DiskTask::NoteMissingCommits(_) => "note what is known of missing commits".into(),
         DiskTask::NoteLoss(loss) => format!("note a loss in a file that ended at {}", loss.end),
         DiskTask::NoteSynced { generation, offset } => {
             format!("note that generation {generation} is synced up to {offset}")

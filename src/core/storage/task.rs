@@ -10,13 +10,14 @@ use std::iter::Peekable;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use packmaster_proto::control::LostEnd;
 use serde::{Deserialize, Serialize};
 
 use super::block_repair::{self, BlockPatch, RepairOutcome};
 use super::loss::{self, LossBound};
 use super::{
-    Disk, DiskError, DiskFile, DiskVerb, disk_space, file_check, promise, reserve, synced,
-    waiting_tasks, whole,
+    Disk, DiskError, DiskFile, DiskVerb, disk_space, file_check, lost_end, promise, reserve,
+    synced, waiting_tasks, whole,
 };
 use crate::types::{Chain, Epoch, Generation};
 
@@ -149,6 +150,8 @@ pub enum DiskTask {
     Mend(BlockPatch),
     /// Records what this disk has lost, before the damaged bytes are cut off; see `loss`.
     NoteLoss(LossBound),
+    /// Records what a single node knows of missing commits; see `lost_end`.
+    NoteMissingCommits(Box<LostEnd>),
     /// Records how far the file of `generation` is durable; see `synced`.
     NoteSynced {
         /// The generation of the data file.
@@ -415,6 +418,7 @@ fn perform_non_append_task(disk: &dyn Disk, task: DiskTask) -> Result<DiskTaskRe
         DiskTask::NoteSynced { generation, offset } => {
             whole::retry_if_removed(|| synced::write(disk, generation, offset))?;
         }
+        DiskTask::NoteMissingCommits(record) => lost_end::write(disk, &record)?,
         DiskTask::NoteLoss(loss) => whole::retry_if_removed(|| loss::write(disk, loss))?,
         DiskTask::CutBack { file, offset, keep_as, header } => {
             let cut_bytes = file.len()?.saturating_sub(offset);

@@ -16,6 +16,7 @@ fn may_be_passed(task: &DiskTask) -> bool {
         DiskTask::Append { .. }
         | DiskTask::Promise { .. }
         | DiskTask::NoteLoss(_)
+        | DiskTask::NoteMissingCommits(_)
         | DiskTask::NoteSynced { .. }
         | DiskTask::LookAtNames(_)
         | DiskTask::Remove { .. } => true,

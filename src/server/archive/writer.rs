@@ -19,7 +19,7 @@ use packmaster_core::types::{Epoch, Now};
 use super::bound_store::BoundStore;
 use super::folder::{Folder, FolderRecipients};
 use super::names::{BaseIdentity, FolderName, Piece};
-use super::object::{self, PieceSummary};
+use super::object::{self, PieceSummary, SealAndChainTip};
 use super::place::WriterPlace;
 use super::proof::ArchiveProof;
 use super::relation::FileToFolderRelation::{Continues, Follows, GivenUp, Older, Unproved};
@@ -144,6 +144,12 @@ pub struct Writer {
     pub diverged_folder: Option<FolderName>,
     /// An administrator lets a new timeline follow this one.
     pub taken_back_timeline: Option<u32>,
+    /// The node is missing commits. Updates compare its file with the archive, and then fail without a change.
+    pub is_on_hold: bool,
+    /// A new timeline may follow a history of this database that ends by this time, since its loss was accepted.
+    pub given_up_wall_us: u64,
+    /// The end of the archive, from the update that has first found another history of this database in its timeline.
+    pub foreign_end: Option<SealAndChainTip>,
     /// The newest time in the archive when it was first listed.
     archive_end_at_start_us: Option<u64>,
     /// For `prune`: the clock, and the zero of its monotonic time.
@@ -192,6 +198,9 @@ impl Writer {
             place: None,
             diverged_folder: None,
             taken_back_timeline: None,
+            is_on_hold: false,
+            given_up_wall_us: 0,
+            foreign_end: None,
             archive_end_at_start_us: None,
             prune_clock: None,
             cached_listing: None,
@@ -389,10 +398,10 @@ impl Writer {
         self.check_stays_encrypted(summary)?;
         let origins = replica.origin.map(|origin| origin.to_string()).zip(summary.origin.clone());
         let is_other_cluster = origins.as_ref().is_some_and(|(ours, theirs)| ours != theirs);
-        let epochs = update.rollback_epoch.zip(summary.chain_tip());
-        let is_rolled_back = origins.is_some_and(|(ours, theirs)| ours == theirs)
-            && epochs.is_some_and(|(new, last)| new.0 > last.epoch)
-            && self.diverged_folder.is_none();
+        let own_end = summary.chain_tip().filter(|_| origins.is_some() && !is_other_cluster);
+        let is_rolled_back =
+            update.rollback_epoch.zip(own_end).is_some_and(|(new, last)| new.0 > last.epoch)
+                && self.diverged_folder.is_none();
         let fork = if newest.is_forked() { newest.why_incomplete() } else { None };
         let split = listing.tie().or(fork);
         // Until the rival commits in its new timeline, the file that it has displaced looks like a continuation.
@@ -423,7 +432,10 @@ impl Writer {
             self.cached_listing = Some(listing);
             return Ok(WriteOutcome::Undecided);
         }
-        if !is_rolled_back
+        if own_end.is_some_and(|last| (1..=self.given_up_wall_us).contains(&last.time_us)) {
+            // No rival has written the other history, so its states stay valid for their times.
+            self.diverged_folder = None;
+        } else if !is_rolled_back
             && !self.may_take_over_archive
             && self.taken_back_timeline != Some(timeline)
         {
@@ -434,6 +446,9 @@ impl Writer {
             if !update.allows_new_timeline {
                 let is_node = self.place.as_ref().is_some_and(|place| place.node.is_some());
                 let was_ours = is_node && (!is_other_cluster || self.expected_end.is_some());
+                let is_known =
+                    self.diverged_folder.as_ref().is_some_and(|it| it.timeline == timeline);
+                self.foreign_end = own_end.filter(|_| !is_known).cloned();
                 self.diverged_folder = was_ours.then(|| newest.name.clone());
                 let why = if was_ours { "it ends with another history".to_owned() } else { why };
                 let writer =
@@ -499,6 +514,11 @@ impl Writer {
         let Some(ArchivedPiece { folder, piece, .. }) = &self.last_archived_piece else { return 0 };
         let is_there = *folder == newest.name && newest.file_pieces().binary_search(piece).is_ok();
         if self.is_last_file_compared && is_there { piece.to } else { 0 }
+    }
+
+    fn check_not_on_hold(&self) -> Result<()> {
+        let why = "nothing is written while the node is missing commits";
+        if self.is_on_hold { Err(SourceError::Refused(why.to_owned())) } else { Ok(()) }
     }
 
     fn check_stays_encrypted(&self, summary: &PieceSummary) -> Result<()> {

@@ -16,6 +16,7 @@ use packmaster_core::shelf::{
 use packmaster_core::storage::task::{CURRENT, RECOVERING, generation_of};
 use packmaster_core::storage::{Disk, DiskFile};
 use packmaster_core::types::{Chain, Seq};
+use packmaster_proto::control::TransactionEnd;
 
 use super::home::EnrolmentDirectory;
 use crate::disk::posix::PosixDisk;
@@ -150,8 +151,8 @@ pub struct FileEnds {
     /// The offset and the chain after each transaction, back to the last one that has changed the data.
     unchanged: Vec<(u64, Chain)>,
     last_change: Option<Change>,
-    /// The seq of the oldest transaction in `unchanged`. No change came later.
-    unchanged_since: Option<u64>,
+    /// The newest transaction of any kind.
+    last: Option<TxMeta>,
 }
 
 /// A transaction that has changed the data. Neither of its numbers ever decreases along a history.
@@ -169,8 +170,7 @@ impl FileEnds {
 
     pub(crate) fn on(disk: &dyn Disk) -> FileEnds {
         let files = files_newest_first(disk).unwrap_or_default();
-        let mut ends =
-            FileEnds { files, unchanged: Vec::new(), last_change: None, unchanged_since: None };
+        let mut ends = FileEnds { files, unchanged: Vec::new(), last_change: None, last: None };
         if disk.exists(RECOVERING).is_ok_and(|is_cut_back| !is_cut_back) {
             ends.read_back_to_last_change();
         }
@@ -183,7 +183,7 @@ impl FileEnds {
             while self.unchanged.len() < TRANSACTIONS_AT_END_MAX {
                 let Some((meta, chain)) = chain_record_before(file, end) else { return };
                 self.unchanged.push((end, chain));
-                self.unchanged_since = Some(meta.seq.0);
+                self.last.get_or_insert(meta);
                 match meta.kind {
                     TransactionKind::EpochStart => {
                         end = end.saturating_sub(8 + CHAIN_RECORD_LEN as u64)
@@ -202,10 +202,12 @@ impl FileEnds {
         self.last_change
     }
 
-    /// If these files are known to lack `change`: a seq after which they have no change.
-    pub(crate) fn end_before(&self, change: Change) -> Option<u64> {
-        let is_earlier = self.last_change.is_some_and(|own| own.time_us < change.time_us);
-        self.unchanged_since.filter(|seq| *seq < change.seq || is_earlier)
+    /// The last change, or else the last transaction, since packs may have removed the change.
+    pub(crate) fn newest_known(&self) -> Option<TransactionEnd> {
+        let change = self.last_change.map(|change| (0, change.seq, change.time_us));
+        let (epoch, seq, time_us) =
+            change.or(self.last.map(|it| (it.epoch.0, it.seq.0, it.time_us)))?;
+        Some(TransactionEnd { epoch, seq, time_us, ..TransactionEnd::default() })
     }
 
     /// Whether the last change ends after this offset of its file. False also if that is unknown.

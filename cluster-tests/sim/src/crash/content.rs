@@ -178,6 +178,7 @@ pub fn setup(disk: &Arc<dyn Disk>) -> Setup {
         boot: BootId(1),
         disk_uuid: [1; 16],
         born: false,
+        former_commits: Vec::new(),
         cluster: "crashed".into(),
         version: "crashed".into(),
         command_level: packmaster_core::control::COMMAND_LEVEL,

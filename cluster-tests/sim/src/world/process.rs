@@ -76,6 +76,7 @@ impl World {
             boot: BootId(self.rng.number() | 1),
             disk_uuid: self.hosts[node].disk_uuid,
             born: false,
+            former_commits: Vec::new(),
             cluster: CLUSTER.into(),
             version: "simulated".into(),
             command_level: if self.options.older_version && node == 1 { 0 } else { COMMAND_LEVEL },

@@ -4,7 +4,7 @@
 //! session may see its old cache for a while, so its reads are no longer checked. Its commits and later sessions are.
 
 use packmaster_proto::admin::admin_request::Verb;
-use packmaster_proto::admin::{Pack, PackVerb, Promote};
+use packmaster_proto::admin::{AcceptLoss, Pack, PackVerb, Promote};
 
 use super::{Event, World};
 use crate::disk::Image;
@@ -17,13 +17,15 @@ const ACCEPT_EVERY_US: u64 = 200_000;
 impl World {
     /// Takes simultaneous snapshots of all disks, runs for a while, and rolls the disks back to the snapshots.
     pub(super) fn roll_all_back(&mut self) {
-        self.roll_all_back_after(World::run_history_that_gets_lost);
+        if self.roll_all_back_after(World::run_history_that_gets_lost) {
+            self.keep_proxies_away();
+        }
     }
 
     /// Checks ProxyNeverGoesBack. A single node grows to three voters, and then comes up alone from its snapshot.
     pub(super) fn return_to_single_node(&mut self) {
         self.wait_until("the first commit", |world| world.book.acked > 0);
-        self.roll_all_back_after(|world| {
+        let has_rolled_back = self.roll_all_back_after(|world| {
             for spare in 1..world.hosts.len() {
                 world.add_spare(spare, "voter");
                 world.wait_until("the new member to count", |world| world.ledger.is_voter(spare));
@@ -31,6 +33,9 @@ impl World {
             world.proxies.have_acknowledged.clear();
             world.wait_until("commits through all proxies", World::have_all_proxies_acknowledged);
         });
+        if has_rolled_back {
+            self.keep_proxies_away();
+        }
         self.hosts[1..].iter_mut().for_each(|host| host.refused = true);
         self.proxy_dies(0);
         self.proxies.have_acknowledged.clear();
@@ -43,6 +48,7 @@ impl World {
         self.mend();
         for _ in 0..ALONE_US / ACCEPT_EVERY_US {
             self.accept_rollback_at_proxies();
+            self.ask(0, Verb::AcceptLoss(AcceptLoss {}));
             self.until(self.now + ACCEPT_EVERY_US, |_| false);
         }
         self.claims.has_lost_members = false;
@@ -64,11 +70,12 @@ impl World {
         }
     }
 
-    fn roll_all_back_after(&mut self, lost_history: fn(&mut World)) {
+    /// Returns false if there is nothing to take snapshots of yet.
+    pub(super) fn roll_all_back_after(&mut self, lost_history: impl FnOnce(&mut World)) -> bool {
         let nodes = self.hosts.len();
         if self.ledger.tags.is_empty() || (0..nodes).any(|node| self.ledger.current(node).is_none())
         {
-            return;
+            return false;
         }
         self.trace.line(format_args!("snapshots of all disks;{}", self.ledger.describe()));
         let images: Vec<Image> = self.hosts.iter().map(|host| host.medium.lock().image()).collect();
@@ -108,7 +115,7 @@ impl World {
         self.askers.on_rescue();
         self.has_rolled_back = true;
         self.count("all disks put back");
-        self.keep_proxies_away();
+        true
     }
 
     fn give_up_history(&mut self, kept: u64) {

@@ -118,6 +118,31 @@ fn salvage_running_cluster(client: &Client, args: &Args) -> Result<CtlOutput, Fa
     Ok(listing.success_output(text))
 }
 
+/// For a single node whose file is from before a pack. Its cluster cannot go back to that generation, so the node
+/// restarts as a new cluster, with the objects of that file.
+pub(super) fn continue_with_intact_file(client: &Client) -> Result<CtlOutput, Failure> {
+    let mut members = MembersByReachability::discover_members(client)?;
+    members.examine_all_files()?;
+    let node = members.choose_salvage_source()?.clone();
+    let (name, report) = (node.name.as_str(), node.damage_report());
+    if !report.damage.is_empty() {
+        return Err(refused(ctl(
+            "salvage",
+            "the data file is also damaged. This shows what is left",
+        )));
+    }
+    let figure = SalvageLossPreview::from_report(name, report).figure;
+    let mut decision =
+        build_salvage_decision(client, (node.id, name), &figure, Vec::from_iter(&node.report))?;
+    decision.rescue.get_or_insert_default().why = format!(
+        "{name} continues with a file from before a pack; the loss of later commits is accepted"
+    );
+    members.send_decision_and_wait(&node, &decision)?;
+    Ok(CtlOutput::from_message(format!(
+        "the loss is accepted: {name} has restarted, and takes commits again. Its former files are in orphans/"
+    )))
+}
+
 fn salvage_stopped_node(client: &Client, dir: &str, args: &Args) -> Result<CtlOutput, Failure> {
     let disk = PosixDisk::read_only(dir);
     let is_dir = Path::new(dir).is_dir();

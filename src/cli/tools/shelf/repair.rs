@@ -103,7 +103,7 @@ fn repair_current_file(
         repaired.with_context(|| format!("{problem}, made since the last pack"))?;
         bail!(
             "{problem}. If there is none, start the node: it fetches the rest from other nodes, but a single node \
-             continues WITHOUT those commits"
+             takes no commits until it is restored, or the loss is accepted"
         );
     }
     let is_changed = repaired? || appended.is_some();

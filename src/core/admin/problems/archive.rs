@@ -26,6 +26,9 @@ fn findings_for_archive(
     examine: impl Fn(&ArchiveStatus) -> Option<Finding>,
 ) -> Vec<Finding> {
     let is_own = copies::find_copied_directories(facts).is_empty();
+    if facts.view.missing_commits().is_some() {
+        return Vec::new();
+    }
     Vec::from_iter(facts.status.backups.archive.as_ref().filter(|_| is_own).and_then(examine))
 }
 

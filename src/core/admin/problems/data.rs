@@ -1,14 +1,12 @@
 //! Data that is damaged, lost, or not where it should be.
 
-use packmaster_proto::control::LostEnd;
-
 use super::nodes::findings_per_member;
 use super::{Facts, Finding};
 use crate::admin::advice::Advice;
 use crate::admin::listings::past::pre_restore_files_to_keep;
 use crate::admin::model::NodeStatus;
 use crate::admin::status::claims::{
-    has_cut_committed_data, has_proxy_seen_loss, has_recent_local_loss, recent_lost_end,
+    has_cut_committed_data, has_proxy_seen_loss, has_recent_local_loss,
 };
 use crate::control::Member;
 use crate::next_step::{ctl, quoted, run};
@@ -94,8 +92,6 @@ pub(super) fn find_lost_transactions(facts: &Facts<'_>) -> Vec<Finding> {
         ));
     }
     for (member, beat) in view.fresh_beats() {
-        findings
-            .extend(recent_lost_end(view, beat).map(|lost| describe_lost_end(&member.name, lost)));
         if has_cut_committed_data(view, beat) {
             let name = &member.name;
             let text = format!(
@@ -124,22 +120,6 @@ pub(super) fn find_lost_transactions(facts: &Facts<'_>) -> Vec<Finding> {
         findings.push(Finding::new(text, facts.advice_about(name)).about(name));
     }
     findings
-}
-
-fn describe_lost_end(name: &str, LostEnd { after_seq, bytes, .. }: LostEnd) -> Finding {
-    let text = match bytes {
-        0 => format!(
-            "{name} started in an older copy of its directory: its last commits are LOST, unless another disk has \
-             them. If the wrong disk is mounted, stop the node, and mount the right one."
-        ),
-        _ => format!(
-            "{name} started with a data file that was truncated, or replaced by an older copy: any commits that it had \
-             after seq {after_seq} ({bytes} bytes or more) are LOST."
-        ),
-    };
-    let why = "if a backup or an archive has those commits: shows what a restore would change. It would discard the \
-        commits since that start";
-    Finding::new(text, ctl("restore --from BACKUP --dry-run", why)).about(name)
 }
 
 pub(super) fn find_damaged_files(facts: &Facts<'_>) -> Vec<Finding> {

@@ -3,7 +3,7 @@
 //! A claim is proved or disproved only by recent heartbeats and by ports that refuse connections. Silence shows
 //! nothing: a silent node may work, or may have lost its disk. Where no rule applies, the claim is unknown.
 
-use packmaster_proto::control::{Beat, LostEnd};
+use packmaster_proto::control::Beat;
 
 use super::{catch_up, exclusion, hosts, safety};
 use crate::admin::model::Certainty::{Disproved, Proved, Unknown};
@@ -74,6 +74,7 @@ fn takes_commits(view: &ClusterView, members_are_current: Certainty) -> Certaint
     let is_state_outdated = members_are_current == Disproved
         || view.fresh_beats().any(|(_, beat)| beat.in_step && beat.promised > view.state.epoch().0);
     let are_stopped = catch_up::awaited_voter(view).is_some()
+        || view.missing_commits().is_some()
         || is_master_known_to_wait(view)
         || are_too_few_following(view, members_are_current);
     if (are_stopped && !is_state_outdated) || mutant!(CutOffNodeJudges) {
@@ -165,7 +166,7 @@ fn data_safety(view: &ClusterView, status: &Status, knows_voters: bool) -> DataS
     if has_recent_local_loss(view)
         || has_proxy_seen_loss(view)
         || view.fresh_beats().any(|(_, beat)| has_cut_committed_data(view, beat))
-        || view.fresh_beats().any(|(_, beat)| recent_lost_end(view, beat).is_some())
+        || view.missing_commits().is_some()
         || lone_commits.iter().any(|count| *count > Some(0))
         || (view.fresh_beats().any(|(_, beat)| beat.report().repair_bytes > 0)
             && mutant!(RepairTakenForLoss))
@@ -216,12 +217,4 @@ pub(in crate::admin) fn has_proxy_seen_loss(view: &ClusterView) -> bool {
 
 pub(in crate::admin) fn has_cut_committed_data(view: &ClusterView, beat: &Beat) -> bool {
     beat.report().committed_cut_wall_us.is_some_and(|wall_us| is_recent_loss(view, wall_us))
-}
-
-/// The end that a single node's file has lost, unless a restore has followed.
-pub(in crate::admin) fn recent_lost_end(view: &ClusterView, beat: &Beat) -> Option<LostEnd> {
-    let lost = beat.report().files.as_ref()?.lost_end?;
-    let last_restore = view.state.last_restore();
-    let is_restored = last_restore.is_some_and(|restore| restore.generation > lost.generation);
-    (is_recent_loss(view, lost.at_wall_us) && !is_restored).then_some(lost)
 }

@@ -75,7 +75,8 @@ pub(super) fn can_commit(view: &ClusterView) -> bool {
         |id: &NodeId| follows(*id) || (is_local && view.stalled_from_master(*id).is_some());
     let has_majority = view.state.voters().into_iter().filter(counts).count() >= view.majority();
     let is_full = view.smallest_refused_commit_bytes() == Some(0) && !mutant!(FullDisksTakeCommits);
-    let commits_stop = commits_wait || view.is_master_stalled() || is_full;
+    let commits_stop =
+        commits_wait || view.is_master_stalled() || is_full || view.missing_commits().is_some();
     has_majority && !commits_stop && catch_up::awaited_voter(view).is_none()
 }
 

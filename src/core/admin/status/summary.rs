@@ -328,6 +328,14 @@ fn why_no_first_election(status: &Status) -> String {
 /// The words that give the verdict; and why commits wait, and what that means for the data.
 fn unavailable_summary(summary: &Summary<'_>) -> (&'static str, String) {
     let Summary { view, status, claims, .. } = *summary;
+    if view.missing_commits().is_some() {
+        let reads =
+            if view.serving_master().is_some() { " Reads continue, on the old data." } else { "" };
+        return (
+            "Unavailable: ",
+            format!("commits are refused, because earlier ones are missing.{reads}"),
+        );
+    }
     if claims.takes_commits == Certainty::Unknown {
         return ("Unavailable, ", no_quorum_summary(summary));
     }

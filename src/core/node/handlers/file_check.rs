@@ -12,7 +12,7 @@
 //!
 //! If another program truncates the data file, the lost part counts as damaged, and is repaired like other damage.
 
-use packmaster_proto::control::{FilesReport, LostEnd};
+use packmaster_proto::control::FilesReport;
 use serde::{Deserialize, Serialize};
 
 use crate::delays::{FILE_CHECK_EVERY_MS, LOG_MISSING_FILE_EVERY_MS, RetryTimer};
@@ -39,14 +39,12 @@ pub(in crate::node) struct FilePresenceChecker {
     /// The files that cannot be put back, for the status.
     recreate_failures: Vec<String>,
     failure_log_timer: RetryTimer,
-    /// What this or an earlier start has found missing at the end of the data file.
-    lost_end: Option<LostEnd>,
 }
 
 impl FilePresenceChecker {
-    pub(in crate::node) fn new(lost_end: Option<LostEnd>, now: Now) -> FilePresenceChecker {
+    pub(in crate::node) fn new(now: Now) -> FilePresenceChecker {
         let next_check_us = now.mono_us + 1000 * FILE_CHECK_EVERY_MS;
-        FilePresenceChecker { next_check_us, lost_end, ..FilePresenceChecker::default() }
+        FilePresenceChecker { next_check_us, ..FilePresenceChecker::default() }
     }
 }
 
@@ -140,7 +138,7 @@ impl FilePresenceChecker {
             restored: self.recreated_file_count,
             nameless: cx.file.unlinked_reason().cloned().unwrap_or_default(),
             failed: self.recreate_failures.join("; "),
-            lost_end: self.lost_end,
+            lost_end: cx.missing_commits.report(),
         };
         (report != FilesReport::default()).then_some(report)
     }

@@ -32,7 +32,8 @@ use crate::admin::status::readiness::cut_off_threshold_ms;
 use crate::delays::{LINK_SILENT_MS, NODE_SILENT_MS, PING_EVERY_MS, RetryTimer};
 use crate::failover::speed::Steps;
 use crate::node::state::{
-    Act, Action, Context, HandlerResult, local_file, memory, peers, refuse, speed, voter,
+    Act, Action, Context, HandlerResult, local_file, memory, missing_commits, peers, refuse, speed,
+    voter,
 };
 use crate::replication::quorum::majority;
 use crate::replication::requests::ReplyEnvelope;
@@ -80,6 +81,8 @@ struct ProxyConnection {
     is_reading: bool,
     following_proxy: Option<FollowingProxy>,
     has_current_member_list: bool,
+    /// What the proxy had seen when it connected was compared with this node's file.
+    is_history_compared: bool,
     /// The proxy's name, if it belongs to another cluster and reaches no node of that cluster.
     foreign_proxy_name: Option<String>,
     /// The proxy's name and the `Cause`, if its last ping has said that it cannot serve.
@@ -96,6 +99,7 @@ impl ConnectedProxies {
             is_reading: false,
             following_proxy: None,
             has_current_member_list: false,
+            is_history_compared: false,
             foreign_proxy_name: None,
             reported_trouble: None,
         };
@@ -133,6 +137,7 @@ impl ConnectedProxies {
             self.next_poll_us = self.next_poll_us.min(link.pong_due_us());
             return Ok(());
         };
+        link.compare_history_once(&kind, cx);
         match (kind, &mut link.following_proxy) {
             (Kind::Ping(ping), follower) => {
                 if !ping.follows {
@@ -415,6 +420,21 @@ fn master_lacks_majority(cx: &Context) -> bool {
 }
 
 impl ProxyConnection {
+    /// A proxy pings a node before it follows it, so its position counts only if its pings say nothing.
+    fn compare_history_once(&mut self, message: &Kind, cx: &mut Context) {
+        match message {
+            _ if self.is_history_compared => return,
+            Kind::Ping(Ping { seen: Some(seen), .. }) => {
+                missing_commits::on_seen_by_proxy(&self.peer_identity, seen, cx)
+            }
+            Kind::Follow(follow) if follow.generation > 0 => {
+                missing_commits::on_position_of_proxy(&self.peer_identity, follow, cx)
+            }
+            _ => return,
+        }
+        self.is_history_compared = true;
+    }
+
     fn pong_due_us(&self) -> u64 {
         let every_us = if self.is_reading { PONG_WHILE_READING_US } else { PONG_EVERY_US };
         self.last_pong_us.map_or(0, |last_us| last_us + every_us)

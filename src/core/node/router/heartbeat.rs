@@ -14,6 +14,7 @@ pub(super) fn basic_heartbeat(core: &Core) -> Beat {
     core.generations.fill_heartbeat(&mut beat, cx);
     core.controller_runner.fill_heartbeat(&mut beat);
     core.heartbeat_sender.fill_heartbeat(&mut beat);
+    beat.lacks_commits = cx.missing_commits.stops_commits();
     beat.archive_failed = archive::has_archiving_failed_recently(cx);
     beat.lacks_archive_directory = archive::is_directory_unusable(cx);
     beat

@@ -2,15 +2,13 @@
 
 use std::sync::Arc;
 
-use packmaster_proto::control::LostEnd;
-
 use super::{StartError, in_file, links};
 use crate::shelf::damage::unwritten::has_unwritten_sector;
 use crate::shelf::{self, IncrementalSha1, OpenedShelf, Shelf, ShelfError};
 use crate::storage::loss::{self, LossBound};
 use crate::storage::set_aside::{self, SetAsideFile, SetAsidePiece};
 use crate::storage::task::{CURRENT, FIRST, RECOVERING, generation_of};
-use crate::storage::{Disk, DiskError, DiskFile, lost_end, promise, synced};
+use crate::storage::{Disk, DiskError, DiskFile, promise, synced};
 use crate::types::{Epoch, Generation, Now, Seq, Tip};
 
 /// The blank file that is current while the data is fetched from other nodes.
@@ -151,21 +149,11 @@ fn cut_unverified_end(
         let found = DamagedFileAtStart { name: &name, generation, len, synced_offset: noted };
         write_loss_record(disk, loss, &found, piece)?;
     } else if tip.offset < noted {
-        let lost = LostEnd {
-            generation: generation.0,
-            after_seq: tip.seq.0,
-            offset: tip.offset,
-            bytes: noted - tip.offset,
-            at_wall_us: now.wall_us,
-        };
-        lost_end::write(disk, &lost)?;
         let ends = match torn {
             Some(_) => "ends inside its last transaction: cut there, the piece is kept",
             None => "ends with an earlier transaction",
         };
-        slog::warn!(log, "the file has lost bytes that were synced, and {}. Unless an older copy was put here on \
-            purpose, acknowledged commits are missing. This is the only node, so it continues with the remaining \
-            data", ends;
+        slog::warn!(log, "the file has lost bytes that were synced, and {}", ends;
             "synced_bytes" => noted, "proved" => %tip, "kept_as" => torn.as_ref().map(|_| &keep_as));
     } else if let Some(torn) = &torn {
         slog::warn!(log, "the file ends inside its last transaction: cut there, the piece is kept";

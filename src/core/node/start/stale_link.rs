@@ -5,7 +5,6 @@
 //! Otherwise the running node sets the file aside (`policy::leftovers`).
 
 use super::votes::RecoveredVotingState;
-use crate::control::State;
 use crate::node::handlers::generations::EMPTIED;
 use crate::shelf::compare::{self, FileSeal};
 use crate::storage::task::{CURRENT, RECOVERING, generation_of};
@@ -23,7 +22,7 @@ pub(super) fn link_newest_used_file(
         return Ok(());
     }
     let is_elected = |seal: FileSeal| {
-        let state = last_state(votes);
+        let state = votes.last_state();
         let record = state.as_ref().and_then(|state| state.generation_record(seal.info.generation));
         record.is_some_and(|record| record.base_hash == seal.base_hash)
     };
@@ -37,13 +36,6 @@ pub(super) fn link_newest_used_file(
     disk.sync_dir()?;
     disk.set_link(CURRENT, name)?;
     disk.sync_dir()
-}
-
-fn last_state(votes: &RecoveredVotingState) -> Option<State> {
-    let log = &votes.raft_log_content;
-    let founders = Vec::from_iter(votes.founding_members.iter().map(|member| member.id));
-    let entries = log.entries.iter().map(|entry| (entry.index, &entry.data[..]));
-    State::of_log(log.snapshot.as_ref().map(|snapshot| &snapshot.data[..]), &founders, entries)
 }
 
 /// The seal of the file, if the file has been current under this name.

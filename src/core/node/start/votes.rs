@@ -24,6 +24,16 @@ pub(super) struct RecoveredVotingState {
     pub must_rejoin: bool,
 }
 
+impl RecoveredVotingState {
+    /// The replicated state at the end of the Raft log.
+    pub fn last_state(&self) -> Option<State> {
+        let log = &self.raft_log_content;
+        let founders = Vec::from_iter(self.founding_members.iter().map(|member| member.id));
+        let entries = log.entries.iter().map(|entry| (entry.index, &entry.data[..]));
+        State::of_log(log.snapshot.as_ref().map(|snapshot| &snapshot.data[..]), &founders, entries)
+    }
+}
+
 /// Opens the Raft log. Creates an empty one if it is lost and other members can send it.
 pub(super) fn open_raft_log(
     setup: &Setup,

@@ -15,7 +15,7 @@ use crate::admin::render::shorten;
 use crate::admin::{done_reply, refusal};
 use crate::control::{ARCHIVE_URL, PACK_ON_LOW_SPACE};
 use crate::delays::ARCHIVE_FAILED_MS;
-use crate::node::state::{Context, time};
+use crate::node::state::{Context, missing_commits, time};
 use crate::policy::gain::Shortfall;
 use crate::types::Now;
 
@@ -108,6 +108,9 @@ fn folder_taken_back(cx: &mut Context) -> String {
 }
 
 fn take_back(request_id: u64, cx: &mut Context) -> AdminReply {
+    if cx.missing_commits.stops_commits() {
+        return refusal(request_id, missing_commits::REFUSAL);
+    }
     let other_error = furthest_archive_report(cx)
         .filter(|report| report.diverged_folder.is_empty())
         .into_iter()
@@ -149,6 +152,9 @@ pub fn answer(request: &AdminRequest, cx: &mut Context) -> Option<AdminReply> {
     cx.archive.archive_directory = turn.directory;
     cx.archive.is_pruning = turn.is_pruning;
     cx.archive.shortfall = turn.outrun.as_deref().map(Shortfall::of);
+    if let Some(end) = &turn.foreign_end {
+        missing_commits::on_foreign_end_of_archive(**end, cx);
+    }
     if let Some(stored) = turn.stored.clone() {
         // After a rescue, a position of the former cluster would hide all new reports.
         let own = (cx.file.generation().0, cx.file.tip().seq.0);
@@ -196,6 +202,8 @@ pub fn answer(request: &AdminRequest, cx: &mut Context) -> Option<AdminReply> {
         time: time::cluster_time(cx),
         generation: cx.file.generation().0,
         taken_back: folder_taken_back(cx),
+        is_on_hold: cx.missing_commits.stops_commits(),
+        given_up_wall_us: cx.missing_commits.accepted_wall_us(),
     };
     Some(AdminReply { data: orders.encode_to_vec().into(), ..done })
 }

@@ -71,6 +71,7 @@ pub struct Context {
     pub acknowledged_position: AcknowledgedPosition,
     pub unreported_cut_tails: UnreportedCutTails,
     pub loss_signs: LossSigns,
+    pub missing_commits: super::missing_commits::MissingCommits,
     pub memory: super::memory::ClusterMemory,
     pub damage: DamagedBlockTable,
     pub tasks: PendingDiskTasks,

@@ -2,7 +2,7 @@
 //!
 //! The process that gave a sign may never speak again, and the status must not call the data safe after a restart. So
 //! each sign is the name of an empty file. The signs are not in Raft, because they also come while there is no
-//! majority. Heartbeats bring them to the other nodes.
+//! majority. Heartbeats bring them to the other nodes. A single node stops instead (`missing_commits`).
 
 use std::collections::BTreeSet;
 
@@ -96,14 +96,16 @@ impl LossSigns {
 /// This proxy has seen a committed transaction which this node's history lacks.
 pub fn note_loss_seen_by_proxy(proxy: BootId, cx: &mut Context) {
     // A rescue and an accepted loss end all enrollments. The administrator knows of those losses.
-    if cx.control.enrolled(proxy).is_some() {
+    if cx.control.enrolled(proxy).is_some() && cx.control.members().count() > 1 {
         cx.loss_signs.proxy_with_other_history = Some(proxy);
     }
 }
 
 /// A proxy has found that the cluster has gone back to an earlier epoch (`proxy/reset.rs`).
 pub fn note_epoch_lost(cx: &mut Context) {
-    store(Sign::SeenByProxy { wall_us: cx.now.wall_us }, cx);
+    if cx.control.members().count() > 1 {
+        store(Sign::SeenByProxy { wall_us: cx.now.wall_us }, cx);
+    }
 }
 
 /// The history continues after `point` with other transactions than this node's file, whose end is about to be cut off.

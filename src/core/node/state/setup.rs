@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use packmaster_proto::control::{Member, Process};
+use packmaster_proto::control::{LossEvidence, Member, Process};
 use serde::{Deserialize, Serialize};
 use slog::Logger;
 
@@ -26,6 +26,8 @@ pub struct Setup {
     pub disk_uuid: [u8; 16],
     /// All files of a node were durable on this disk once. So a file that is missing now was lost.
     pub born: bool,
+    /// How far the history of this disk once went, by what the shell has found outside of the data directory.
+    pub former_commits: Vec<LossEvidence>,
     /// The cluster's name.
     pub cluster: String,
     /// The program's version, for status.
@@ -88,6 +90,7 @@ impl Setup {
             boot: BootId(me.id),
             disk_uuid: [me.id as u8; 16],
             born: false,
+            former_commits: Vec::new(),
             cluster: "simulated".into(),
             version: crate::versions::PROGRAM_VERSION.into(),
             command_level: crate::control::COMMAND_LEVEL,

@@ -21,6 +21,7 @@ impl Writer {
         update: &ArchiveUpdateRequest,
         idle_us: u64,
     ) -> Result<WriteOutcome, WriteError> {
+        self.check_not_on_hold()?;
         let folder = listing.folders.last_mut().expect("the file continues this folder");
         self.proof = Some(ArchiveProof::new(&self.bound_store, folder, &folder.name));
         self.store.remove_abandoned_parts();
@@ -64,6 +65,7 @@ impl Writer {
         name: FolderName,
         update: &ArchiveUpdateRequest,
     ) -> Result<WriteOutcome, WriteError> {
+        self.check_not_on_hold()?;
         let before = listing.folders.last();
         // An empty place proves nothing: another database's archive may be mounted there later.
         self.proof = before.map(|before| ArchiveProof::new(&self.bound_store, before, &name));

@@ -29,7 +29,7 @@ use packmaster_core::storage::{Disk, DiskError};
 use packmaster_core::types::{Generation, Seq};
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{ArchiveOrders, ArchiveTurn, ClusterTime};
-use packmaster_proto::control::{ArchiveReport, Outrun, RefusedBackup};
+use packmaster_proto::control::{ArchiveReport, Outrun, RefusedBackup, TransactionEnd};
 use prost::Message;
 use slog::{Logger, info, warn};
 use tokio::runtime::Handle;
@@ -112,6 +112,8 @@ struct ArchiverAssignment {
     needs_immediate_upload: AtomicBool,
     /// An update has succeeded in this term.
     has_uploaded: AtomicBool,
+    /// `Writer::foreign_end`, until the core knows it.
+    foreign_end: Mutex<Option<TransactionEnd>>,
     /// `Writer::proof` after the last update. The upkeep works only in that archive.
     proof: Mutex<Option<ArchiveProof>>,
     prune_state: PruneState,
@@ -154,6 +156,8 @@ fn follow_orders_from_core(core: &CoreClient, node: &OwnNode, log: &Logger) {
     while !core.gateway.is_closed() {
         let present = term.as_ref().map(|term| term.health.current_report());
         let report = if present == reported { None } else { present.clone() };
+        // This is read after the report: once a divergence is stored, it is not compared again.
+        let foreign_end = term.as_ref().and_then(|term| *lock(&term.foreign_end));
         let found = mount.last_result();
         let turn = ArchiveTurn {
             report,
@@ -163,6 +167,7 @@ fn follow_orders_from_core(core: &CoreClient, node: &OwnNode, log: &Logger) {
             is_unseen: found.is_archive_invisible_here,
             directory: found.directory_access,
             is_pruning: term.as_ref().is_some_and(|term| term.prune_state.is_running()),
+            foreign_end: foreign_end.map(Box::new),
             outrun: term.as_ref().and_then(|term| term.measure_chase(Generation(generation))),
         };
         let answer = core.request_blocking(Verb::ArchiveTurn(turn)).ok();
@@ -171,6 +176,9 @@ fn follow_orders_from_core(core: &CoreClient, node: &OwnNode, log: &Logger) {
             sleep(IDLE_CORE_POLL_INTERVAL);
             continue;
         };
+        if let Some(term) = &term {
+            lock(&term.foreign_end).take_if(|end| Some(*end) == foreign_end);
+        }
         reported = present;
         stored = None;
         if orders.backup_wall_us > backup_wall_us {
@@ -265,6 +273,7 @@ impl ArchiverAssignment {
             needs_relisting: AtomicBool::new(true),
             needs_immediate_upload: AtomicBool::new(false),
             has_uploaded: AtomicBool::new(false),
+            foreign_end: Mutex::new(None),
             proof: Mutex::new(None),
             prune_state,
             chase: ArchiveChase::default(),
@@ -428,6 +437,8 @@ impl ArchiveUploader {
         writer.may_take_over_archive = marker.is_ok_and(|url| url == term.orders.url);
         writer.place = Some(term.node.place.clone());
         writer.diverged_folder = FolderName::parse(&term.health.current_report().diverged_folder);
+        writer.is_on_hold = term.orders.is_on_hold;
+        writer.given_up_wall_us = term.orders.given_up_wall_us;
         writer.taken_back_timeline =
             FolderName::parse(&term.orders.taken_back).map(|folder| folder.timeline);
         Ok(ArchiveUploader {
@@ -537,6 +548,14 @@ impl ArchiveUploader {
             Err(WriteError::NeedsRebase(why))
                 if let Some(folder) = &self.writer.diverged_folder =>
             {
+                // If the archive has had this node's history in this term, a copy of the node has written the rest.
+                if let Some(end) =
+                    self.writer.foreign_end.take().filter(|_| self.archived_end.is_none())
+                {
+                    let (epoch, seq, time_us) = (end.epoch, end.seq, end.time_us);
+                    *lock(&term.foreign_end) =
+                        Some(TransactionEnd { epoch, seq, time_us, ..Default::default() });
+                }
                 term.health.record_divergence(folder);
                 bail!(why)
             }

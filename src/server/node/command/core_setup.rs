@@ -72,9 +72,6 @@ pub(in crate::node) fn begin(
     let mut prepared = prepare_locked(locked, config, new_disk, log)?;
     prepared.imported = imported.or(prepared.imported);
     reserve::create(&*prepared.disk).map_err(PrepareError::Disk)?;
-    LastCommitMark::new(&config.data)
-        .record_loss_if_missing(&prepared, log)
-        .map_err(PrepareError::Disk)?;
     let boot_id = new_boot_id()?;
     let setup = build_core_setup(config, process, &prepared, boot_id, forming, log);
     let checksums = ChecksumFileBackup::read(&*prepared.disk);
@@ -104,11 +101,12 @@ fn add_advice(error: StartError, data: &Path) -> NodeError {
 fn build_core_setup(
     config: &Config,
     process: &control::Process,
-    PreparedDataDirectory { disk, known, founders, imported, .. }: &PreparedDataDirectory,
+    directory: &PreparedDataDirectory,
     boot: BootId,
     forming: FormationRule,
     log: &Logger,
 ) -> Setup {
+    let PreparedDataDirectory { disk, known, founders, imported, .. } = directory;
     // The configuration may list other members by now. Its details of the founders matter only until they have started.
     let member = |id: &NodeId| match config.members.iter().find(|member| member.id == *id) {
         Some(member) => address_book::member_to_protobuf(member),
@@ -124,6 +122,7 @@ fn build_core_setup(
         boot,
         disk_uuid: known.disk_uuid,
         born: known.born,
+        former_commits: LastCommitMark::new(&config.data).former_commits(directory),
         cluster: config.cluster.clone(),
         version: env!("CARGO_PKG_VERSION").into(),
         command_level: packmaster_core::control::COMMAND_LEVEL,

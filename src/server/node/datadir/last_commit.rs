@@ -1,27 +1,32 @@
 //! Lets a single node notice that an older copy of its directory has come to its path, as by a mount or by `cp`.
 //!
 //! Such a copy is consistent in itself, and no other member knows better. So at its exit the node leaves a marker
-//! beside the directory, which names its last commit. If the next start lacks that commit, it reports a loss, as it
-//! does for a truncated file (`storage::lost_end`). It still starts, since the copy may have been put there on purpose.
+//! beside the directory, which names its last commit. The next start gives that to the core as evidence.
 
 use std::ffi::OsString;
+use std::fs;
 use std::path::{Path, PathBuf};
 
+use anyhow::Context;
+use packmaster_core::datadir::identity::read_disk_uuid;
 use packmaster_core::datadir::rescue::known_state;
-use packmaster_core::storage::task::{CURRENT, generation_of};
-use packmaster_core::storage::{Disk, DiskError, lost_end};
-use packmaster_proto::control::LostEnd;
-use slog::{Logger, warn};
+use packmaster_core::shelf::{Shelf, missing};
+use packmaster_core::storage::task::CURRENT;
+use packmaster_core::storage::{Disk, lost_end};
+use packmaster_proto::control::loss_evidence::{Kind, Source};
+use packmaster_proto::control::{LossEvidence, TransactionEnd};
 
 use super::prepare::PreparedDataDirectory;
-use crate::enrolment::commits::{Change, FileEnds};
+use crate::disk::posix::PosixDisk;
+use crate::enrolment::commits::FileEnds;
 use crate::enrolment::findable::directory_mark;
 use crate::enrolment::markers::{self, Marker, MarkerKind};
 use crate::runtime::process_info::IN_PLAYGROUND;
-use crate::system::{normalise_path, parent, wall_us};
+use crate::system::{is_same_file, normalise_path, parent, with_suffix};
 
 const MARKER_TEXT: &str =
-    "A node reports a loss if it starts in this directory without this commit.\n";
+    "A node takes no commits if it starts in this directory without this one.\n";
+/// Followed by the disk's id, the seq and the time. A transaction that need not be a commit also has its epoch.
 const COMMIT_KEY: &str = "last commit: ";
 
 /// The marker of one data directory. It need not exist.
@@ -48,66 +53,90 @@ impl LastCommitMark {
         {
             return;
         }
-        let disk = unchecked(directory);
-        let Some(Change { seq, time_us }) =
-            FileEnds::on(disk).last_change().filter(|_| is_single(disk))
-        else {
-            let _ = std::fs::remove_file(&self.path);
-            return;
-        };
-        let line = format!("{MARKER_TEXT}{COMMIT_KEY}{} {seq} {time_us}\n", disk_id(directory));
-        let _ = markers::write(&self.path, &[line.into(), markers::data_line(&self.data)].concat());
-    }
-
-    /// Call this before the core starts.
-    pub fn record_loss_if_missing(
-        &self,
-        directory: &PreparedDataDirectory,
-        log: &Logger,
-    ) -> Result<(), DiskError> {
-        let disk = unchecked(directory);
-        let Some(last) = self.read(&disk_id(directory)) else { return Ok(()) };
-        let Some(after_seq) = FileEnds::on(disk).end_before(last) else { return Ok(()) };
-        let current = disk.read_link(CURRENT)?.as_deref().and_then(generation_of);
-        // A later generation may have the commit. The core decides what becomes of that file.
-        if !is_single(disk) || disk.list()?.iter().any(|name| generation_of(name) > current) {
-            return Ok(());
+        // The checked disk reads only what was verified.
+        let disk = directory.disk.under().unwrap_or(&*directory.disk);
+        // While commits are missing, the marker may be what shows that to the next copy.
+        let is_complete =
+            lost_end::read(disk).is_ok_and(|lost| lost.is_none_or(|it| it.evidence.is_empty()));
+        if !is_single(disk) {
+            let _ = fs::remove_file(&self.path);
+        } else if let Some(end) = FileEnds::on(disk).newest_known().filter(|_| is_complete) {
+            let id = u128::from_be_bytes(directory.known.disk_uuid);
+            let epoch = if end.epoch == 0 { String::new() } else { format!(" {}", end.epoch) };
+            let line =
+                format!("{MARKER_TEXT}{COMMIT_KEY}{id:032x} {} {}{epoch}\n", end.seq, end.time_us);
+            let _ =
+                markers::write(&self.path, &[line.into(), markers::data_line(&self.data)].concat());
         }
-        warn!(log, "this directory lacks the last commit of this node, so it is an older copy. Unless it was put here \
-            on purpose, stop the node, and mount the right disk"; "last_commit" => last.seq, "here" => after_seq);
-        let generation = current.unwrap_or_default().0;
-        lost_end::write(
-            &*directory.disk,
-            &LostEnd { generation, after_seq, at_wall_us: wall_us(), ..LostEnd::default() },
-        )?;
-        let _ = std::fs::remove_file(&self.path);
-        Ok(())
     }
 
-    /// None also for the marker of another disk, as before a new import or a rescue.
-    fn read(&self, disk_id: &str) -> Option<Change> {
-        let line = Marker::read(self.path.clone())?.field(COMMIT_KEY)?;
-        let (seq, time_us) = line.to_str()?.strip_prefix(disk_id)?.trim().split_once(' ')?;
-        Some(Change { seq: seq.parse().ok()?, time_us: time_us.parse().ok()? })
+    /// What the markers and the stand-ins of the directory say about the history of its disk.
+    pub fn former_commits(&self, directory: &PreparedDataDirectory) -> Vec<LossEvidence> {
+        let (data, id) = (&self.data, u128::from_be_bytes(directory.known.disk_uuid));
+        let records = [data.join("tls/stand-in.json"), with_suffix(data, ".stand-in.json")];
+        let stand_ins = records.iter().filter_map(|record| read_stand_in(record, id));
+        read_markers(parent(data), data, id).chain(stand_ins).collect()
     }
 }
 
-/// Whether the marker beside `former` names a commit that the directory `copy` lacks.
+/// The markers in `place` of the directory that had the path `data`. Those of another disk do not count, as after a
+/// new import or a rescue.
+fn read_markers(place: &Path, data: &Path, disk_id: u128) -> impl Iterator<Item = LossEvidence> {
+    fs::read_dir(place).into_iter().flatten().flatten().filter_map(move |entry| {
+        let marker = Marker::read(entry.path())?;
+        let marked = marker.field("data: ")?;
+        let line =
+            marker.field(COMMIT_KEY).filter(|_| marked == data || is_same_file(&marked, data))?;
+        let numbers = line.to_str()?.strip_prefix(&format!("{disk_id:032x} "))?.split(' ');
+        let mut numbers = numbers.map_while(|number| number.parse().ok());
+        let (seq, time_us, epoch) = (numbers.next()?, numbers.next()?, numbers.next().unwrap_or(0));
+        let end = TransactionEnd { epoch, seq, time_us, ..TransactionEnd::default() };
+        Some(evidence(Source::Marker, &entry.path(), end))
+    })
+}
+
+/// Release 0.9.0 has recorded the copy that ran in a directory's place. One that was replaced since is given up.
+fn read_stand_in(record: &Path, disk_id: u128) -> Option<LossEvidence> {
+    let path: PathBuf = serde_json::from_slice(&fs::read(record).ok()?).ok()?;
+    let disk = PosixDisk::read_only(&path);
+    let counts = read_disk_uuid(&disk) == Some(disk_id) && !path.join("removed").exists();
+    Some(evidence(Source::StandIn, &path, FileEnds::on(&disk).newest_known().filter(|_| counts)?))
+}
+
+fn evidence(source: Source, path: &Path, end: TransactionEnd) -> LossEvidence {
+    let kind = if end.epoch == 0 { Kind::Commit } else { Kind::Transaction }.into();
+    let name = path.display().to_string();
+    LossEvidence { source: source.into(), name, kind, end: Some(end), ..LossEvidence::default() }
+}
+
+/// Whether a marker of the directory that was at `former`, beside that path or beside `copy`, names a commit that
+/// `copy` lacks. A file that cannot be read lacks it. A loss that was accepted in `copy` does not count.
 pub fn lacks_last_commit_of(copy: &Path, former: &Path) -> bool {
-    let line = Marker::read(LastCommitMark::new(former).path).and_then(|it| it.field(COMMIT_KEY));
-    let disk_id = line.and_then(|line| Some(line.to_str()?.split_once(' ')?.0.to_owned()));
-    let last = disk_id.and_then(|id| LastCommitMark::new(former).read(&id));
-    let copy = crate::enrolment::home::EnrolmentDirectory::new(copy).ok();
-    last.zip(copy).is_some_and(|(last, copy)| FileEnds::read(&copy).end_before(last).is_some())
+    let disk = PosixDisk::read_only(copy);
+    let Some(id) = read_disk_uuid(&disk) else { return false };
+    let given_up_us =
+        lost_end::read(&disk).ok().flatten().map_or(0, |it| lost_end::given_up_wall_us(&it));
+    let markers =
+        [former, copy].into_iter().flat_map(|path| read_markers(parent(path), former, id));
+    let file = std::cell::LazyCell::new(|| Shelf::open_proved(&disk, CURRENT).ok());
+    markers.filter(|it| it.end.is_some_and(|end| end.time_us > given_up_us)).any(|evidence| {
+        file.as_ref()
+            .is_none_or(|(it, _)| missing::lacks_commits(&it.shelf, &evidence).unwrap_or(true))
+    })
 }
 
-/// The checked disk reads only what was verified.
-fn unchecked(directory: &PreparedDataDirectory) -> &dyn Disk {
-    directory.disk.under().unwrap_or(&*directory.disk)
-}
-
-fn disk_id(directory: &PreparedDataDirectory) -> String {
-    format!("{:032x}", u128::from_be_bytes(directory.known.disk_uuid))
+/// Makes the next start of a stopped node accept the loss of all earlier commits. The caller holds the node's lock.
+/// The node only has to remove the empty file, so root may create it, and does so without following a link.
+pub fn accept_loss(directory: &Path) -> anyhow::Result<()> {
+    let path = directory.join(lost_end::ACCEPT_AT_START);
+    let created = if path.symlink_metadata().is_ok() {
+        Ok(())
+    } else {
+        fs::File::create_new(&path).map(drop)
+    };
+    created
+        .and_then(|()| fs::File::open(directory)?.sync_all())
+        .with_context(|| format!("create {}", path.display()))
 }
 
 fn is_single(disk: &dyn Disk) -> bool {

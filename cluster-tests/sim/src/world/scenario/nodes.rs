@@ -79,6 +79,21 @@ impl Scenario {
         self.world.proxy_dies(0);
     }
 
+    /// Breaks the proxy's links, and lets it open none for this time.
+    pub fn keep_proxy_away_for(&mut self, time: Duration) {
+        self.world.keep_proxy_away(0, as_us(time));
+    }
+
+    /// Takes snapshots of all disks, lets the client commit, and restarts all nodes on the snapshots.
+    pub fn roll_back_next_commit(&mut self, client: usize) {
+        let acknowledged = self.acknowledged_commits();
+        self.begin_commit(client);
+        let has_rolled_back = self.world.roll_all_back_after(|world| {
+            world.wait_until("the commit that gets lost", |world| world.book.acked > acknowledged);
+        });
+        self.expect("the disks are rolled back", has_rolled_back);
+    }
+
     pub fn kill_for(&mut self, node: usize, downtime: Duration) {
         self.world.dies(node, false, as_us(downtime));
     }

@@ -16,7 +16,7 @@ use packmaster_core::types::Chain;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::plan_restore::State;
 use packmaster_proto::admin::{ADMIN_BYTES_MAX, ListFiles, PlanRestore, RefusalCode, Upload};
-use packmaster_proto::control::RestoreSource;
+use packmaster_proto::control::{RestoreSource, TransactionEnd};
 use packmaster_server::archive::{PieceSummary, TransactionRef, words};
 use packmaster_server::false_times;
 use packmaster_server::node::admin::restore::plan::RestorePreview;
@@ -41,6 +41,8 @@ pub(super) struct PreparedRestore {
     /// The options that name this very state, also later.
     pub state_options: Vec<String>,
     upload_id: Option<u64>,
+    /// The last transaction of the uploaded file. By it, a single node knows whether its missing commits are back.
+    upload_end: Option<TransactionEnd>,
     /// The length of the file that has the state, unless the cluster's history was asked.
     pub file_bytes: Option<u64>,
     /// Whose database the source is, if it is known to be another one.
@@ -165,6 +167,7 @@ impl PreparedRestore {
             target_description: what,
             state_options: Vec::from_iter(last.map(|last| format!("--at-seq {}", last.seq))),
             upload_id: None,
+            upload_end: None,
             file_bytes: None,
             foreign_cluster: None,
             is_present_file_damaged: false,
@@ -230,6 +233,13 @@ impl PreparedRestore {
                 restore.discarded = DiscardedCommits::since_file(&commits, owner.is_some());
             }
         }
+        restore.upload_end = tip.zip(generation).map(|(tip, generation)| TransactionEnd {
+            generation,
+            epoch: tip.epoch.0,
+            seq: tip.seq.0,
+            time_us: reached.time_us,
+            offset: tip.offset,
+        });
         Ok(PreparedRestore { upload_id: Some(id), file_bytes, foreign_cluster: owner, ..restore })
     }
 
@@ -275,6 +285,7 @@ impl PreparedRestore {
             upload: self.upload_id.unwrap_or(0),
             what,
             file_bytes: self.file_bytes,
+            upload_end: self.upload_end.map(Box::new),
             ..Default::default()
         };
         let Some(state) = &self.preview.target_state else { return sent };

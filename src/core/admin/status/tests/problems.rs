@@ -3,7 +3,7 @@
 use packmaster_proto::control::proxy_trouble::Cause;
 use packmaster_proto::control::{
     ArchiveDirectory, ArchiveReport, Archiver, CatchUpReport, Chase, Decision, DirectoryAccess,
-    EnrolmentReport, FilesReport, Outrun, ProxyTrouble, TailLost,
+    EnrolmentReport, FilesReport, LostEnd, Outrun, ProxyTrouble, TailLost,
 };
 
 use super::*;
@@ -166,6 +166,23 @@ fn the_check_fails_and_says_why_although_the_verdict_is_healthy() {
         assert!(text.starts_with("Healthy but NEEDS ATTENTION"), "{text}");
         assert!(text.contains(&format!(" {code}: ")), "{text}");
     }
+}
+
+#[test]
+fn missing_commits_make_a_node_unavailable_and_the_restore_is_advised_before_the_acceptance() {
+    let mut view = cluster(1);
+    let lost_end = Some(LostEnd { evidence: vec![Default::default()], ..Default::default() });
+    report(&mut view, 1).files = Some(FilesReport { lost_end, ..Default::default() });
+    edit(&mut view, 1).lacks_commits = true;
+    assert_eq!(codes(&view), ["commits_missing", "unavailable"]);
+    let status = status(&view);
+    assert_eq!(status.verdict, Verdict::Unavailable);
+    assert!(
+        status.next[0].starts_with("packmaster ctl restore --from BACKUP"),
+        "{:?}",
+        status.next
+    );
+    assert!(status.next[1].starts_with("packmaster ctl accept-loss"), "{:?}", status.next);
 }
 
 #[test]

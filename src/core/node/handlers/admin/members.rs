@@ -15,7 +15,7 @@ use crate::admin::advice::address_taken_text;
 use crate::control::{Member, PROVISIONAL_ID_MIN, Refusal, Role};
 use crate::delays::NEWCOMER_MS;
 use crate::failover::health::PeerLiveness;
-use crate::node::state::{Context, consensus, members, peers};
+use crate::node::state::{Context, consensus, members, missing_commits, peers};
 use crate::policy::quorums::{self, VoterCounts};
 use crate::types::{NodeId, Now};
 use crate::versions::skips_a_release;
@@ -204,6 +204,9 @@ pub(super) fn plan_add_member(
             "{leader} seems to run on an old copy of its directory, and a new member would make a second cluster of \
              it: see `packmaster status` on the host of {leader}"
         ).into());
+    }
+    if cx.missing_commits.stops_commits() {
+        return Err(missing_commits::REFUSAL.into());
     }
     let is_asking = |(member, heard): &&(MemberMessage, Now)| {
         member.name == *name && cx.now.since_ms(*heard) < NEWCOMER_MS

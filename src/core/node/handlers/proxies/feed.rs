@@ -8,6 +8,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use packmaster_proto::control::TransactionEnd;
 use packmaster_proto::proxy as pb;
 use packmaster_proto::proxy::link_message::Kind;
 use roaring::RoaringTreemap;
@@ -75,6 +76,18 @@ pub struct ProxyFeedSender {
     /// Bytes of records that were sent to the proxy, and bytes whose arrival the proxy has confirmed.
     sent_bytes: u64,
     acknowledged_bytes: u64,
+}
+
+/// While commits are missing, the proxy keeps what it has seen before, since that may be the evidence.
+fn transaction_to_remember(seq: Seq, cx: &Context) -> Option<TransactionEnd> {
+    let meta =
+        cx.file.shelf().meta_at(seq).ok()?.filter(|_| !cx.missing_commits.stops_commits())?;
+    Some(TransactionEnd {
+        epoch: meta.epoch.0,
+        seq: seq.0,
+        time_us: meta.time_us,
+        ..Default::default()
+    })
 }
 
 impl ProxyFeedSender {
@@ -151,7 +164,8 @@ impl ProxyFeedSender {
             let feed = next.unwrap_or_else(|| self.skip_to_newest_with_gap(cx));
             let acknowledged_seq = cx.acknowledged_position.seq().min(self.sent_seq).0;
             let chain = chain_at(self.generation, self.sent_seq, cx).map_or_default(put_chain);
-            self.send(Kind::Feed(pb::Feed { acknowledged_seq, chain, ..feed }), cx);
+            let last = transaction_to_remember(self.sent_seq, cx);
+            self.send(Kind::Feed(pb::Feed { acknowledged_seq, chain, last, ..feed }), cx);
         }
         if (self.sent_seq, self.generation) != end {
             return true;

@@ -57,6 +57,8 @@ pub enum DiskTaskPurpose {
     Names,
     /// A data file that this node cannot account for is moved to `orphans/`.
     SetAside,
+    /// An administrator's acceptance of missing commits is stored. `request` and `id` are for the answer.
+    LossAccepted { request: u64, id: u64 },
     /// No handler acts on the result, for example when a file is removed.
     Housekeeping,
 }

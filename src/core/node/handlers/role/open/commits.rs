@@ -18,7 +18,7 @@ use crate::durus::{
 };
 use crate::milestones::{self, ConflictCause, Milestone};
 use crate::node::handlers::role::master::replicator::PreparedTx;
-use crate::node::state::{Context, HandlerResult, memory};
+use crate::node::state::{Context, HandlerResult, memory, missing_commits};
 use crate::types::{CommitId, Epoch, Seq};
 
 impl OpenMaster {
@@ -156,6 +156,12 @@ impl OpenMaster {
             return Ok(CommitVerdict::Accept);
         }
         let verdict = cx.file.check_commit(request, acknowledged, restored, self.oids.pool())?;
+        if verdict == CommitVerdict::Accept
+            && cx.missing_commits.stops_commits()
+            && !mutant!(CommitsDespiteMissingOnes)
+        {
+            return Ok(CommitVerdict::Refused(missing_commits::REFUSAL.into()));
+        }
         if verdict == CommitVerdict::Accept
             && self.registered.overwrites_revived_object(asker, commit)
         {
