@@ -9,6 +9,7 @@ mod hosts;
 mod lost_directory;
 mod memory;
 mod mishaps;
+mod missing_commits;
 mod mount_points;
 mod moves;
 mod old_copy;

@@ -9,9 +9,8 @@ use syn::visit::Visit;
 use crate::modules::modules_of;
 
 /// A part of a name, and the module that may have it.
-const OWNERS: [(&str, &str); 6] = [
+const OWNERS: [(&str, &str); 5] = [
     ("copy.json", "records"),
-    ("stand-in.json", "records"),
     (".imported-", "markers"),
     (".created-", "markers"),
     (".mounted-", "markers"),

@@ -169,7 +169,7 @@ fn a_single_node_reports_a_loss_only_in_a_copy_that_lacks_a_commit() {
         hosts.type_in(0, &put_back);
         for _ in ["the start that finds it", "the next one"] {
             let node = start(&mut hosts, 0, line);
-            hosts.refuses(0, &status, "an older copy of its directory");
+            hosts.refuses(0, &status, "an older copy of its data");
             node.stop();
         }
     }

@@ -51,6 +51,8 @@ fn the_proxy_refuses_the_copy_and_the_cluster_keeps_its_commits_as_an_orphan() {
     drop(proxy);
     let _proxy = hosts.start(APP, "packmaster proxy --config */*.toml");
     wait_for_refusal(&hosts);
+    hosts.attempt(0, &set("2972", "'refused'")).expect_err("the commit is taken");
+    hosts.type_in(0, &hosts.advice(0, "accept-loss"));
     hosts.type_in(0, &set("2972", "'alone'"));
 
     let others = [1, 2].map(|host| hosts.start(host, "packmaster join"));
@@ -90,6 +92,7 @@ fn the_proxy_serves_the_copy_on_an_administrators_word() {
     let accept = wait_for_refusal(&hosts);
     hosts.type_in(APP, &accept);
     hosts.type_in(APP, &accept);
+    hosts.type_in(0, &hosts.advice(0, "accept-loss"));
     assert_eq!(hosts.type_in(APP, &get("2972")), "early");
 
     proxy.stop();
@@ -112,10 +115,12 @@ fn the_doubt_outlasts_the_proxy_and_a_new_member_of_the_copy_does_not_end_it() {
     hosts.type_in(1, "rm -r ./*");
     let second = hosts.start(1, &hosts.type_in(0, "packmaster invite"));
     second.wait_for_text("a second cluster");
-    hosts.refuses(0, "packmaster status --check", "later members");
+    hosts.refuses(0, "packmaster status --check", "members that were added later");
 
     copy.stop();
     let _copy = hosts.start(0, SERVE);
+    second.wait_for_text("missing commits");
+    hosts.type_in(0, &hosts.advice(0, "accept-loss"));
     second.wait_for_text("has joined");
     let third = hosts.start(2, "packmaster join");
     let status = hosts.wait_until(0, "a doubt", |status| has_problem(status, "members_outdated"));

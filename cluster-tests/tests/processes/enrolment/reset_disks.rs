@@ -43,8 +43,8 @@ fn a_proxy_reports_that_the_cluster_has_gone_back_to_an_earlier_epoch() {
     reset(&hosts, 0);
 
     let _node = hosts.serve();
-    wait_for_problem(&hosts, 0, "transactions_lost");
-    hosts.refuses(0, "packmaster status --check", "no longer has");
+    wait_for_problem(&hosts, 0, "commits_missing");
+    hosts.refuses(0, "packmaster status --check", "a proxy has seen");
 }
 
 #[test]

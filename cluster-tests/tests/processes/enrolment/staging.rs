@@ -23,7 +23,7 @@ pub(super) fn production(hosts: &mut Hosts) -> Terminal {
     node
 }
 
-fn archived(hosts: &Hosts) -> Result<String, String> {
+pub(super) fn archived(hosts: &Hosts) -> Result<String, String> {
     let restore = "rm -f back.durus*; packmaster replicate -s archive:archive -d back.durus >&2";
     hosts.attempt(0, &format!("{restore}; {}", get("back.durus")))
 }

@@ -1,4 +1,4 @@
-//! Another program truncates the file of a single node. A backup completes it, or else the status reports the loss.
+//! Another program truncates the file of a single node. A backup completes it, or else the node takes no commits.
 
 use std::assert_matches;
 use std::fs;
@@ -6,6 +6,7 @@ use std::fs;
 use cluster_tests::client::{Client, Loaded};
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::damage::tail;
+use cluster_tests::wait;
 
 use crate::support::common::file_len;
 
@@ -48,7 +49,7 @@ fn assert_nothing_is_lost(cluster: &Cluster) {
 }
 
 fn reports_loss(cluster: &Cluster) -> bool {
-    cluster.type_line("packmaster ctl status").stdout.contains("critical transactions_lost")
+    cluster.type_line("packmaster ctl status").stdout.contains("critical commits_missing")
 }
 
 #[test]
@@ -96,18 +97,19 @@ fn a_start_without_the_lost_commits_is_reported_until_they_are_restored() {
     cluster.terminate(0);
     for _ in 0..2 {
         cluster.launch(0);
-        cluster.wait_healthy();
+        cluster.advice(0, "accept-loss");
         assert!(reports_loss(&cluster));
-        assert_eq!(cluster.type_line("packmaster ctl status --check").code, Some(1));
+        assert_eq!(cluster.type_line("packmaster ctl status --check").code, Some(2));
         cluster.kill(0);
     }
     let too_late = cluster.type_line(&repair_command(&cluster, &newest));
     assert_eq!(too_late.code, Some(1), "{}", too_late.stdout);
     assert!(too_late.stderr.contains("restore --from"), "{}", too_late.stderr);
     cluster.launch(0);
-    cluster.wait_healthy();
-    let preview = cluster.advice(0, "--from BACKUP").replace("BACKUP", &newest);
-    cluster.type_line(&preview).done();
-    cluster.ctl(&["restore", "--from", &newest, "--yes"]).done();
+    let restore = cluster.advice(0, "--from BACKUP");
+    wait::until("a master", || cluster.ctl(&["probe", "master"]).code.filter(|code| *code == 0));
+    cluster.type_line(&restore.replace("BACKUP", &format!("{older} --yes"))).done();
+    assert!(reports_loss(&cluster));
+    cluster.type_line(&restore.replace("BACKUP", &format!("{newest} --yes"))).done();
     assert_nothing_is_lost(&cluster);
 }
