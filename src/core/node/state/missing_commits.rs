@@ -369,7 +369,9 @@ pub fn poll(cx: &mut Context) {
 /// A pack would make the file incomparable with the one that has the commits.
 fn cancel_pack(cx: &mut Context) {
     let pack = cx.control.pack().filter(|_| cx.control.restoring().is_none());
-    if let Some(pack) = pack.filter(|_| cx.missing_commits.stops_commits()) {
+    if let Some(pack) =
+        pack.filter(|_| cx.missing_commits.stops_commits() && !mutant!(PackDespiteMissingCommits))
+    {
         let why = "commits are missing".into();
         let cancel = PackCancel {
             pack: pack.id.0,
