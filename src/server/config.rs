@@ -88,6 +88,8 @@ pub struct Config {
     /// This node; one of `members`.
     pub node: NodeId,
     pub data: PathBuf,
+    /// The path by which `data` was named. A node follows its links once, at its start.
+    pub named_data: PathBuf,
     /// A Durus file to start with if the data directory is new.
     pub import: Option<PathBuf>,
     /// Number of older generations to keep.

@@ -53,6 +53,7 @@ impl RawConfig {
             ctl: check_ctl_socket(self.ctl)?,
             tls: check_tls(self.tls)?,
             cluster: self.cluster,
+            named_data: self.data.clone(),
             data: self.data,
             import: self.import,
             keep_generations,

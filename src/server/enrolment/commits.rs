@@ -3,8 +3,8 @@
 //! Starts and packs make the files differ although nobody has committed. So the original's newest commit is looked for
 //! in the copy. Its epoch, seq, time and id identify it, in every generation.
 //!
-//! `has_all_commits` reads and verifies whole files. A status must not wait for that, so `FileEnds` reads only the end
-//! of the original, and the same place of the copy.
+//! `has_all_commits` reads and verifies whole files. A start or an exit must not wait for that, so `newest_known` reads
+//! only their ends.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ use packmaster_proto::control::TransactionEnd;
 use super::home::EnrolmentDirectory;
 use crate::disk::posix::PosixDisk;
 
-/// `FileEnds` gives up after this many starts and packs without a commit.
+/// `newest_known` gives up after this many starts and packs without a commit.
 const TRANSACTIONS_AT_END_MAX: usize = 1000;
 
 /// Whether a copy has all commits of its original.
@@ -145,91 +145,48 @@ fn visit_transactions(
     Ok(())
 }
 
-/// The newest transactions of a directory, as far as a few short reads show them.
-pub struct FileEnds {
-    files: Vec<DataFile>,
-    /// The offset and the chain after each transaction, back to the last one that has changed the data.
-    unchanged: Vec<(u64, Chain)>,
-    last_change: Option<Change>,
-    /// The newest transaction of any kind.
-    last: Option<TxMeta>,
+/// The last transaction that has changed the data, as far as a few short reads show it. Otherwise the last one of any
+/// kind, with its epoch, since packs may have removed that change.
+pub(crate) fn newest_known(disk: &dyn Disk) -> Option<TransactionEnd> {
+    if disk.exists(RECOVERING).ok()? {
+        return None;
+    }
+    let files = files_newest_first(disk).ok()?;
+    let mut transactions = files
+        .iter()
+        .flat_map(|it| last_transactions(&it.file))
+        .take(TRANSACTIONS_AT_END_MAX)
+        .peekable();
+    let last = (*transactions.peek()?)?;
+    let (epoch, meta) = transactions
+        .map_while(|meta| meta)
+        .find(is_change)
+        .map_or((last.epoch.0, last), |meta| (0, meta));
+    Some(TransactionEnd {
+        epoch,
+        seq: meta.seq.0,
+        time_us: meta.time_us,
+        ..TransactionEnd::default()
+    })
 }
 
-/// A transaction that has changed the data. Neither of its numbers ever decreases along a history.
-#[derive(Clone, Copy)]
-pub struct Change {
-    pub seq: u64,
-    pub time_us: u64,
+fn is_change(meta: &TxMeta) -> bool {
+    meta.is_restore()
+        || !matches!(meta.kind, TransactionKind::EpochStart | TransactionKind::Seal(_))
 }
 
-impl FileEnds {
-    /// Whatever cannot be read is unknown.
-    pub fn read(home: &EnrolmentDirectory) -> FileEnds {
-        FileEnds::on(&PosixDisk::read_only(home.path()))
-    }
-
-    pub(crate) fn on(disk: &dyn Disk) -> FileEnds {
-        let files = files_newest_first(disk).unwrap_or_default();
-        let mut ends = FileEnds { files, unchanged: Vec::new(), last_change: None, last: None };
-        if disk.exists(RECOVERING).is_ok_and(|is_cut_back| !is_cut_back) {
-            ends.read_back_to_last_change();
-        }
-        ends
-    }
-
-    fn read_back_to_last_change(&mut self) {
-        for DataFile { file, .. } in &self.files {
-            let Ok(mut end) = file.len() else { return };
-            while self.unchanged.len() < TRANSACTIONS_AT_END_MAX {
-                let Some((meta, chain)) = chain_record_before(file, end) else { return };
-                self.unchanged.push((end, chain));
-                self.last.get_or_insert(meta);
-                match meta.kind {
-                    TransactionKind::EpochStart => {
-                        end = end.saturating_sub(8 + CHAIN_RECORD_LEN as u64)
-                    }
-                    TransactionKind::Seal(_) if !meta.is_restore() => break,
-                    _ => {
-                        return self.last_change =
-                            Some(Change { seq: meta.seq.0, time_us: meta.time_us });
-                    }
-                }
-            }
-        }
-    }
-
-    pub fn last_change(&self) -> Option<Change> {
-        self.last_change
-    }
-
-    /// The last change, or else the last transaction, since packs may have removed the change.
-    pub(crate) fn newest_known(&self) -> Option<TransactionEnd> {
-        let change = self.last_change.map(|change| (0, change.seq, change.time_us));
-        let (epoch, seq, time_us) =
-            change.or(self.last.map(|it| (it.epoch.0, it.seq.0, it.time_us)))?;
-        Some(TransactionEnd { epoch, seq, time_us, ..TransactionEnd::default() })
-    }
-
-    /// Whether the last change ends after this offset of its file. False also if that is unknown.
-    pub fn has_change_after(&self, offset: u64) -> bool {
-        self.last_change.is_some() && self.unchanged.last().is_some_and(|(end, _)| *end > offset)
-    }
-
-    /// False also if that is unknown.
-    pub fn shows_all_of(&self, other: &FileEnds) -> bool {
-        let has = |file: &DataFile, (end, chain): &(u64, Chain)| {
-            file.chain_at_cut == Some(*chain)
-                || chain_record_before(&file.file, *end).is_some_and(|(_, own)| own == *chain)
-        };
-        self.files.iter().any(|file| other.unchanged.iter().any(|place| has(file, place)))
-    }
-}
-
-/// The chain record of the transaction that ends at `end`, if one does.
-fn chain_record_before(file: &Arc<dyn DiskFile>, end: u64) -> Option<(TxMeta, Chain)> {
-    [CHAIN_RECORD_LEN, SEAL_RECORD_LEN].into_iter().find_map(|len| {
-        let mut record = vec![0; len];
-        file.read_at(end.checked_sub(len as u64)?, &mut record).ok()?;
-        parse_chain_record(&record).ok()
+/// From the end of the file back to the first transaction that is no start of an epoch. None: it cannot be read.
+fn last_transactions(file: &Arc<dyn DiskFile>) -> impl Iterator<Item = Option<TxMeta>> {
+    let mut next_end = Some(file.len().unwrap_or(0));
+    std::iter::from_fn(move || {
+        let end = next_end.take()?;
+        let meta = [CHAIN_RECORD_LEN, SEAL_RECORD_LEN].into_iter().find_map(|len| {
+            let mut record = vec![0; len];
+            file.read_at(end.checked_sub(len as u64)?, &mut record).ok()?;
+            Some(parse_chain_record(&record).ok()?.0)
+        });
+        let is_start = meta.is_some_and(|meta| meta.kind == TransactionKind::EpochStart);
+        next_end = is_start.then(|| end.saturating_sub(8 + CHAIN_RECORD_LEN as u64));
+        Some(meta)
     })
 }

@@ -351,6 +351,7 @@ fn run_core(
     logging: &Logging,
 ) -> Result<NodeExitOutcome, NodeError> {
     let log = &logging.log;
+    place.home.path().clone_into(&mut config.named_data);
     log_start_and_renew_certificate(&config, log)?;
     let host = check_host(&config, log)?;
     let (guard, certificate) = load_transport_security(&config.tls)?;
@@ -369,7 +370,7 @@ fn run_core(
     let begin = || begin(&config, process, formation, kept.take(), &on_locked, clock, log);
     let started = restore_trusted_time(retry_while_disk_full(&config, log, begin)?, &config);
     place.leave_markers(log);
-    let last_commit = LastCommitMark::new(&config.data);
+    let last_commits = LastCommitMark::all_of(&config);
     let StartedNode { data_directory: prepared, boot_id, core, raft_log } = started;
     let mut recorded_core = RecordedCore::new(core, &config, process, log.clone());
     let me = OwnIdentity::new(&config, boot_id, prepared.known.disk_uuid)?;
@@ -411,7 +412,7 @@ fn run_core(
     save_exit_files(&exit, &mut recorded_core, tables, &*prepared.disk, log);
     // After a failure of the disk, the end of the file may not be on it.
     if exit.is_durable || crate::bound_fs::check(&data).is_err() {
-        last_commit.write(&prepared);
+        last_commits.iter().for_each(|mark| mark.write(&prepared));
     }
     let has_order = salvage.has_stored_decision()
         || home.iter().any(|home| Records::read(home).is_new_database_ordered);

@@ -122,7 +122,10 @@ fn build_core_setup(
         boot,
         disk_uuid: known.disk_uuid,
         born: known.born,
-        former_commits: LastCommitMark::new(&config.data).former_commits(directory),
+        former_commits: LastCommitMark::all_of(config)
+            .iter()
+            .flat_map(|mark| mark.former_commits(directory))
+            .collect(),
         cluster: config.cluster.clone(),
         version: env!("CARGO_PKG_VERSION").into(),
         command_level: packmaster_core::control::COMMAND_LEVEL,

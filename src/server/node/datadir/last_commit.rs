@@ -17,8 +17,9 @@ use packmaster_proto::control::loss_evidence::{Kind, Source};
 use packmaster_proto::control::{LossEvidence, TransactionEnd};
 
 use super::prepare::PreparedDataDirectory;
+use crate::config::Config;
 use crate::disk::posix::PosixDisk;
-use crate::enrolment::commits::FileEnds;
+use crate::enrolment::commits::newest_known;
 use crate::enrolment::findable::directory_mark;
 use crate::enrolment::markers::{self, Marker, MarkerKind};
 use crate::runtime::process_info::IN_PLAYGROUND;
@@ -38,7 +39,15 @@ pub(in crate::node) struct LastCommitMark {
 }
 
 impl LastCommitMark {
-    pub fn new(data: &Path) -> LastCommitMark {
+    /// A link that names the directory has a marker too, since it may lead to an older copy at the next start.
+    pub fn all_of(config: &Config) -> Vec<LastCommitMark> {
+        let mut marks =
+            vec![LastCommitMark::new(&config.data), LastCommitMark::new(&config.named_data)];
+        marks.dedup_by(|one, other| one.data == other.data);
+        marks
+    }
+
+    fn new(data: &Path) -> LastCommitMark {
         let data = normalise_path(data).unwrap_or_else(|_| data.to_owned());
         // Every single node has this marker, so it is hidden from `ls` and from the patterns of scripts.
         let name = OsString::from_iter([".".as_ref(), data.file_name().unwrap_or_default()]);
@@ -60,7 +69,7 @@ impl LastCommitMark {
             lost_end::read(disk).is_ok_and(|lost| lost.is_none_or(|it| it.evidence.is_empty()));
         if !is_single(disk) {
             let _ = fs::remove_file(&self.path);
-        } else if let Some(end) = FileEnds::on(disk).newest_known().filter(|_| is_complete) {
+        } else if let Some(end) = newest_known(disk).filter(|_| is_complete) {
             let id = u128::from_be_bytes(directory.known.disk_uuid);
             let epoch = if end.epoch == 0 { String::new() } else { format!(" {}", end.epoch) };
             let line =
@@ -84,9 +93,9 @@ impl LastCommitMark {
 fn read_markers(place: &Path, data: &Path, disk_id: u128) -> impl Iterator<Item = LossEvidence> {
     fs::read_dir(place).into_iter().flatten().flatten().filter_map(move |entry| {
         let marker = Marker::read(entry.path())?;
-        let marked = marker.field("data: ")?;
+        let marked = &marker.data;
         let line =
-            marker.field(COMMIT_KEY).filter(|_| marked == data || is_same_file(&marked, data))?;
+            marker.field(COMMIT_KEY).filter(|_| marked == data || is_same_file(marked, data))?;
         let numbers = line.to_str()?.strip_prefix(&format!("{disk_id:032x} "))?.split(' ');
         let mut numbers = numbers.map_while(|number| number.parse().ok());
         let (seq, time_us, epoch) = (numbers.next()?, numbers.next()?, numbers.next().unwrap_or(0));
@@ -100,7 +109,7 @@ fn read_stand_in(record: &Path, disk_id: u128) -> Option<LossEvidence> {
     let path: PathBuf = serde_json::from_slice(&fs::read(record).ok()?).ok()?;
     let disk = PosixDisk::read_only(&path);
     let counts = read_disk_uuid(&disk) == Some(disk_id) && !path.join("removed").exists();
-    Some(evidence(Source::StandIn, &path, FileEnds::on(&disk).newest_known().filter(|_| counts)?))
+    Some(evidence(Source::StandIn, &path, newest_known(&disk).filter(|_| counts)?))
 }
 
 fn evidence(source: Source, path: &Path, end: TransactionEnd) -> LossEvidence {

@@ -1,6 +1,6 @@
 //! `ctl copy replace-original --mount-on`: retires a directory whose copy will be mounted on its path.
 //!
-//! The copy is not changed, since its node will find it at the old path. All checks come before the first change, and
+//! The copy keeps its record, since its node will find it at the old path. All checks come before the first change, and
 //! an interrupted command can be repeated. The original is marked first, so it cannot start after any later step.
 
 use std::fs::{self, Metadata};
@@ -17,6 +17,7 @@ use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::enrolment::kind::{DirectoryKind, End, Replacement};
 use packmaster_server::enrolment::records::Records;
 use packmaster_server::enrolment::{copy, mount_mark};
+use packmaster_server::node::datadir::last_commit;
 use packmaster_server::security::Role;
 use packmaster_server::system::{follow_links, free_path_beside, parent, with_suffix};
 use rustix::io::Errno;
@@ -42,6 +43,9 @@ pub(super) fn run(home: &EnrolmentDirectory, path: &Path, accepts_loss: bool) ->
     let _copy_lock =
         copy::lock_without_writing(home).with_context(|| format!("stop the node in {new}"))?;
     let stopped = check(home, &original, accepts_loss)?;
+    if accepts_loss {
+        last_commit::accept_loss(home.path())?;
+    }
     let keep = reason_to_keep(&stopped, home);
     let aside = if original.path() == place.path() {
         retire(&place, &mount_point)?

@@ -116,6 +116,9 @@ fn replace(
     if is_there || accepts_loss {
         allow_new_timeline(home)?;
     }
+    if accepts_loss && home.is_node() {
+        last_commit::accept_loss(home.path())?;
+    }
     let marked = copy::mark_as_replaced(original, is_there, home);
     copy::record_move(home, original)?;
     let keep = stopped.as_ref().and_then(|original| reason_to_keep(original, home));
