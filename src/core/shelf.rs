@@ -55,6 +55,7 @@ pub(crate) use scan::verify::FileChainVerifier;
 pub(crate) use scan::verify::VerifySummary;
 pub use scan::{
     IncrementalSha1, PREFIX, Scan, ScanItem, ScanResult, ScanResumePoint, ScanStepResult, TornTail,
+    is_damaged_length,
 };
 use serde::{Deserialize, Serialize};
 pub(crate) use store::TxOrderViolation;
@@ -166,6 +167,13 @@ impl ShelfError {
             *name = dir.join(&*name).display().to_string();
         }
         self
+    }
+
+    /// For a file outside a data directory: a further line with the next step, if the file is corrupt.
+    pub fn advice_on_damage(&self) -> String {
+        let ShelfError::Corrupt { name, .. } = self else { return String::new() };
+        let verify = format!("packmaster shelf verify {}", quoted(name));
+        format!("\n{}", run(verify, "To see how to repair or salvage the file"))
     }
 }
 

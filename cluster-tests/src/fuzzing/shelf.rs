@@ -109,6 +109,14 @@ fn check_verify(bytes: &[u8], judged: &Result<ValidFile, String>) {
     let disk = disk_with(NAME, bytes);
     let opened = Shelf::open(&disk, NAME);
     let said = verify_named_file(&disk, NAME);
+    // Only a node may take the zeros in several transactions for a torn end.
+    if let Ok(OpenedShelf { torn: Some(torn), .. }) = &opened
+        && let Some(length) = bytes[torn.offset as usize..].first_chunk()
+        && (1..torn.len - 8).contains(&u64::from_be_bytes(*length))
+        && torn.offset % 512 <= 504
+    {
+        return assert!(said.is_err(), "{said:?}");
+    }
     let wanted = match &opened {
         Ok(OpenedShelf { torn: None, .. }) => Ok(None),
         Ok(OpenedShelf { torn: Some(_), .. }) => Ok(Some("adopt --cut-torn")),

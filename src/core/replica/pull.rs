@@ -204,7 +204,10 @@ impl Replica {
             match (progress?, reached) {
                 (ScanStepResult::More, _) => {}
                 (ScanStepResult::Stopped, Some(reached)) => break (reached, true),
-                (ScanStepResult::End(_), Some(reached)) => break (reached, false),
+                (ScanStepResult::End(end), Some(reached)) => {
+                    scan.check_only_last_is_torn(&end)?;
+                    break (reached, false);
+                }
                 (_, None) => unreachable!("a scan ends after the offset map"),
             }
             if let Some(name) = checkpoint_name

@@ -38,6 +38,7 @@ pub fn adopt(disk: &dyn Disk, name: &str) -> Result<Adopted, ShelfError> {
     let mut scan = Scan::new(disk.open(name)?, None)?;
     let mut summary = AdoptionScanSummary::default();
     let end = scan.finish(&mut |found| summary.record_scan_item(&found))?;
+    scan.check_only_last_is_torn(&end)?;
     append_seal(name, &mut scan, summary, end)
 }
 
@@ -59,6 +60,7 @@ impl VerifiedFile {
         let mut loader = ShelfLoader::from_scan(name, scan);
         let mut summary = AdoptionScanSummary::default();
         let mut end = scan_to_end(&mut loader, &mut summary)?;
+        loader.scan_mut().check_only_last_is_torn(&end)?;
         if loader.scan_mut().sealed().is_some() {
             file.sync()?;
         } else {

@@ -12,7 +12,6 @@ use self::moment::Moment;
 use self::reader::{READ_CHUNK_BYTES, Reader, hash_and_checksum_prefix};
 use super::ShelfError;
 use super::offset_map::{MapBlockChecksummer, OffsetMap, OffsetMapLayout};
-use super::store::corruption_error;
 use super::transaction::{
     CHAIN_RECORD_LEN, SEAL_RECORD_LEN, SealInfo, TransactionKind, TxError, TxMeta,
     TxRecordLocation, check_chain, parse_chain_record, parse_into, parse_plain_into,
@@ -26,10 +25,12 @@ mod base;
 mod end;
 pub(super) mod moment;
 pub(super) mod reader;
+mod rest;
 pub(super) mod verify;
 
 pub(crate) use end::trailing_zeros;
 pub use end::{ScanResult, TornTail};
+pub use rest::is_damaged_length;
 
 /// The first bytes of a shelf file.
 pub const PREFIX: &[u8; 8] = b"SHELF-1\n";
@@ -174,7 +175,8 @@ pub struct Scan {
     newest_tx_time_us: u64,
     first_unchained_offset: Option<u64>,
     has_unchained_records: bool,
-    trailing_empty_tx_offset: Option<u64>,
+    /// If the last transaction is empty: the offset of the first of the empty ones in a row.
+    empty_txs_offset: Option<u64>,
     stop_after_seq: Option<Seq>,
     /// The scan stops before the first chained transaction that is later than this.
     stop_at_moment: Option<Moment>,
@@ -208,7 +210,7 @@ impl Scan {
             newest_tx_time_us: 0,
             first_unchained_offset: None,
             has_unchained_records: false,
-            trailing_empty_tx_offset: None,
+            empty_txs_offset: None,
             stop_after_seq: None,
             stop_at_moment: None,
             current_tx_records: Vec::new(),
@@ -236,7 +238,7 @@ impl Scan {
 
     /// The state from which another scan can continue; None before the end of the offset map.
     ///
-    /// An empty transaction at the end does not count: stock Durus writes the length of a transaction last, so an
+    /// Empty transactions at the end do not count: stock Durus writes the length of a transaction last, so an
     /// unfinished one begins like an empty one.
     pub fn reached(&self) -> Option<ScanResumePoint> {
         if !matches!(self.phase, ScanPhase::Tail) {
@@ -244,7 +246,7 @@ impl Scan {
         }
         let zeros = if self.has_unchained_records { None } else { self.first_unchained_offset };
         Some(ScanResumePoint {
-            end: zeros.or(self.trailing_empty_tx_offset).unwrap_or(self.offset),
+            end: zeros.or(self.empty_txs_offset).unwrap_or(self.offset),
             sealed: self.last_seal_and_tip,
             time_us: self.newest_tx_time_us,
             foreign: if self.has_unchained_records { self.first_unchained_offset } else { None },
@@ -495,7 +497,7 @@ impl Scan {
                     }
                     _ => self.accept_chained_transaction(meta, tip, visit)?,
                 };
-                self.trailing_empty_tx_offset = None;
+                self.empty_txs_offset = None;
                 Ok(end)
             }
             Err(TxError::NotChained) => match parse_plain_into(bytes, &mut self.current_tx_records)
@@ -611,20 +613,17 @@ impl Scan {
         visit: &mut dyn FnMut(ScanItem<'_>),
     ) -> Result<(), ShelfError> {
         let offset = self.offset;
+        if len > 8 {
+            self.check_empty_transactions()?;
+        }
         if self.last_seal_and_tip.is_some() {
             self.first_unchained_offset.get_or_insert(offset);
             self.has_unchained_records |= !self.current_tx_records.is_empty();
         }
-        self.trailing_empty_tx_offset = (len == 8).then_some(offset);
+        self.empty_txs_offset = (len == 8).then(|| self.empty_txs_offset.unwrap_or(offset));
         self.hash_and_advance_to(offset + len as u64)?;
         visit(ScanItem::Plain { offset, bytes: len as u64, records: &self.current_tx_records });
         Ok(())
-    }
-
-    /// An error for damage at the present position.
-    pub fn corrupt(&self, why: &str) -> ShelfError {
-        let seq = Seq(self.last_seal_and_tip.map_or(0, |(_, tip)| tip.seq.0.saturating_add(1)));
-        corruption_error(self.file.name(), self.offset, seq, why)
     }
 }
 

@@ -104,10 +104,15 @@ fn files(dir: &Path) -> Vec<(&'static str, Vec<u8>)> {
         bytes
     };
     let torn = |bytes: &[u8]| bytes[..bytes.len() - 5].to_vec();
+    let after =
+        |at: usize| at + 8 + usize::from_be_bytes(*plain[at..].first_chunk().expect("a length"));
+    // The first transaction after the base and the offset map.
+    let tail = after(after(8));
     files.extend([
         ("empty", Vec::new()),
         ("plain, torn", torn(&plain)),
         ("plain, a length flipped", flipped(&plain, 17)),
+        ("plain, commits hidden", flipped(&plain, tail + 3)),
         ("plain, half of it", plain[..plain.len() / 2].to_vec()),
         ("chained, torn", torn(&chained)),
         ("chained, a bit flipped", flipped(&chained, 1000)),

@@ -105,6 +105,7 @@ fn verify_and_diagnose_file(file: &Arc<dyn DiskFile>, bar: &ProgressBar) -> Resu
             scan_up_to(file, &PointInTime::default(), bar, &mut |found| counts.add(&found))?
         }
     };
+    scan.check_only_last_is_torn(&end)?;
     let transactions = counts.transactions_since_seal;
     let objects = counts.object_record_count;
     let state = match (scan.sealed(), counts.base_hash) {

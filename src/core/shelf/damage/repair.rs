@@ -87,7 +87,10 @@ fn repair_file(
             Some(reached) => Scan::resume_from(file.clone(), len, reached),
             None => Scan::up_to(file.clone(), len),
         };
-        let scanned = scan.finish(&mut |_: ScanItem<'_>| {});
+        let mut scanned = scan.finish(&mut |_: ScanItem<'_>| {});
+        if may_cut {
+            scanned = scanned.and_then(|end| scan.check_only_last_is_torn(&end).map(|()| end));
+        }
         let proved =
             scan.sealed().map(|(seal, tip)| ScanResumePoint::after(seal, tip, scan.time_us()));
         // Transactions of stock Durus are not damage, and the copy does not have them.

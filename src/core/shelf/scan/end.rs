@@ -5,23 +5,33 @@
 //! corruption is reported. So all doubtful cases count as corrupt.
 //!
 //! If a transaction is longer than the rest of the file, its length may be wrong. Therefore the rest is searched for a
-//! complete chain record, which a torn append cannot contain. After a crash, a file may also have its full length
-//! without all of its data. Sectors that never reached the disk read as zeros, and the file counts as ended where they
-//! begin.
+//! complete chain record, and for transactions of stock Durus (`rest`). A torn append contains neither. After a crash,
+//! a file may also have its full length without all of its data. Sectors that never reached the disk read as zeros, and
+//! the file counts as ended where they begin.
+//!
+//! Only a node writes several transactions at once, and only it has a record of how far they were synced. In any other
+//! file, zeros that reach beyond one transaction have replaced complete ones.
 
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
 use super::Scan;
+use super::rest::Rest;
 use crate::shelf::ShelfError;
 use crate::shelf::damage::unwritten::{SECTOR_BYTES, has_unwritten_sector};
 use crate::shelf::scan::reader::{READ_CHUNK_BYTES, Reader};
+use crate::shelf::store::corruption_error;
 use crate::shelf::transaction::{
-    CHAIN_RECORD_LEN, PREAMBLE, RECORD_HEAD, SEAL_RECORD_LEN, parse_chain_record,
+    CHAIN_RECORD_LEN, PREAMBLE, RECORD_HEAD, SEAL_RECORD_LEN, announced_len, parse_chain_record,
 };
 use crate::storage::{DiskError, DiskFile};
-use crate::types::Chain;
+use crate::types::{Chain, Seq};
+
+/// No transaction ends with so many zeros: a pickle does not, and a record refers to the root only once.
+const TRANSACTION_END_BYTES: u64 = 16;
+const ZEROS_FOR_SEVERAL: &str =
+    "zeros have replaced the end of a transaction, and what followed it";
 
 /// An incomplete transaction at the end of a file: `len` bytes from `offset`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -49,23 +59,70 @@ impl Scan {
         end: Option<u64>,
         why: &str,
     ) -> Result<ScanResult, ShelfError> {
-        let from =
-            self.first_unchained_offset.or(self.trailing_empty_tx_offset).unwrap_or(self.offset);
+        let from = self.first_unchained_offset.or(self.empty_txs_offset).unwrap_or(self.offset);
         if contains_chain_record(&self.file, from, self.reader.end())? {
             return Err(self.corrupt(why));
         }
         // Stock Durus writes a length of 0, then the records, and the length last. So an empty transaction before
-        // invalid data is one that stock Durus did not finish.
-        let is_torn = match end {
-            Some(end) if self.trailing_empty_tx_offset.is_none() => {
-                self.are_last_sectors_missing(end)?
-            }
-            _ => true,
-        };
-        if !is_torn {
+        // invalid data is one that stock Durus did not finish, unless that data has a length of its own.
+        let mut rest = Rest(Reader::new(self.file.clone(), self.reader.end()));
+        let lacks_length = self.empty_txs_offset.is_some()
+            && (rest.has_record_at(self.offset)? || !rest.has_record_at(self.offset + 8)?);
+        if let Some(end) = end
+            && !lacks_length
+            && !self.are_last_sectors_missing(end)?
+        {
             return Err(self.corrupt(why));
         }
-        self.build_result(Some(self.trailing_empty_tx_offset.unwrap_or(self.offset)))
+        let start = if lacks_length { self.offset - 8 } else { self.offset };
+        if let Some(found) = rest.find_damage(start, self.is_in_plain_part())? {
+            let why = if lacks_length { "a length reads as zeros" } else { why };
+            let offset = self.empty_txs_offset.filter(|_| lacks_length).unwrap_or(self.offset);
+            return Err(self.corrupt_at(offset, &format!("{why}, and {found}")));
+        }
+        self.build_result(Some(self.empty_txs_offset.unwrap_or(self.offset)))
+    }
+
+    /// Whether stock Durus has written the last transactions that were read.
+    fn is_in_plain_part(&self) -> bool {
+        self.last_seal_and_tip.is_none() || self.has_unchained_records
+    }
+
+    /// Fails if the last transactions only read as empty: their zeros begin earlier, with a sector that had the end of
+    /// the transaction before. If a seal follows, its hash decides.
+    pub(super) fn check_empty_transactions(&self) -> Result<(), ShelfError> {
+        let Some(offset) = self.empty_txs_offset else { return Ok(()) };
+        let sector = offset.saturating_sub(TRANSACTION_END_BYTES) / SECTOR_BYTES * SECTOR_BYTES;
+        if trailing_zeros(&self.file, sector, offset)? == sector
+            && !contains_chain_record(&self.file, self.offset, self.reader.end())?
+        {
+            return Err(self.corrupt_at(offset, ZEROS_FOR_SEVERAL));
+        }
+        Ok(())
+    }
+
+    /// Fails if the torn end has more than one transaction. For a file that no node will open as its own.
+    pub fn check_only_last_is_torn(&self, end: &ScanResult) -> Result<(), ShelfError> {
+        // A length that lies in two sectors may have lost its second part.
+        let has_length =
+            |torn: &&TornTail| torn.len >= 8 && torn.offset % SECTOR_BYTES + 8 <= SECTOR_BYTES;
+        let Some(torn) = end.torn.as_ref().filter(has_length) else { return Ok(()) };
+        let mut length = [0; 8];
+        self.file.read_at(torn.offset, &mut length)?;
+        if announced_len(&length).is_some_and(|len| 8 < len && len < torn.len) {
+            return Err(self.corrupt_at(torn.offset, ZEROS_FOR_SEVERAL));
+        }
+        Ok(())
+    }
+
+    /// An error for damage at the present position.
+    pub fn corrupt(&self, why: &str) -> ShelfError {
+        self.corrupt_at(self.offset, why)
+    }
+
+    fn corrupt_at(&self, offset: u64, why: &str) -> ShelfError {
+        let seq = Seq(self.last_seal_and_tip.map_or(0, |(_, tip)| tip.seq.0.saturating_add(1)));
+        corruption_error(self.file.name(), offset, seq, why)
     }
 
     /// Whether the last sectors of the transaction that ends at `end` are missing: only zeros follow from the start of
@@ -88,6 +145,7 @@ impl Scan {
 
     /// Ends the scan. `torn` is the offset at which an incomplete last transaction begins, if there is one.
     pub(super) fn build_result(&mut self, torn: Option<u64>) -> Result<ScanResult, ShelfError> {
+        self.check_empty_transactions()?;
         // After a seal, a crash can leave empty transactions in a file that had already grown. They contain nothing to
         // adopt.
         let (foreign, torn) = match self.first_unchained_offset {
@@ -96,7 +154,11 @@ impl Scan {
         };
         let end = self.reader.end();
         let torn = torn.map(|offset| TornTail { offset, len: end - offset });
-        Ok(ScanResult { torn, foreign })
+        let result = ScanResult { torn, foreign };
+        if self.is_in_plain_part() {
+            self.check_only_last_is_torn(&result)?;
+        }
+        Ok(result)
     }
 }
 

@@ -209,6 +209,126 @@ fn a_torn_transaction_of_stock_durus_is_reported_as_torn() {
     }
 }
 
+/// Twelve transactions of stock Durus after `before`, and their offsets. Each has the root and a new object.
+fn with_orders(before: &[u8], size: usize) -> (Vec<u8>, Vec<usize>) {
+    let (mut bytes, mut starts) = (before.to_vec(), Vec::new());
+    for oid in 10..22 {
+        starts.push(bytes.len());
+        bytes.extend(plain_transaction(&[(0, b"root", &[oid]), (oid, &vec![7; size], &[0])]));
+    }
+    (bytes, starts)
+}
+
+fn adopted(bytes: &[u8]) -> Result<u64, ShelfError> {
+    let disk = MemDisk::new();
+    put(&disk, "f", bytes);
+    Ok(adopt(&disk, "f")?.plain_transactions)
+}
+
+fn beginnings() -> [Vec<u8>; 2] {
+    [plain_file(&[(0, b"root", &[])], &[]), sample().0]
+}
+
+#[test]
+fn a_wrong_length_of_stock_durus_is_no_torn_end() {
+    for before in beginnings() {
+        let (whole, starts) = with_orders(&before, 50);
+        let killed = [&whole[..], &[0; 8], &whole[starts[0] + 8..][..40]].concat();
+        for (bytes, start) in starts.iter().flat_map(|start| [(&whole, *start), (&killed, *start)])
+        {
+            for bit in 0..64 {
+                let mut bad = bytes.clone();
+                bad[start + bit / 8] ^= 1 << (bit % 8);
+                assert_matches!(adopted(&bad), Err(ShelfError::Corrupt { .. }), "{start}, {bit}");
+            }
+            let mut bad = bytes.clone();
+            bad[start..start + 8].fill(0);
+            if start + (starts[1] - starts[0]) < bad.len() {
+                assert_matches!(adopted(&bad), Err(ShelfError::Corrupt { .. }), "0 at {start}");
+            }
+        }
+    }
+}
+
+/// Stock Durus has no checksums, so damage within the data of a record stays unnoticed. But no transaction may go.
+#[test]
+fn an_overwritten_sector_of_stock_durus_is_no_torn_end() {
+    for (before, size) in
+        beginnings().iter().flat_map(|before| (60..700).step_by(13).map(move |size| (before, size)))
+    {
+        let (bytes, starts) = with_orders(before, size);
+        for sector in (starts[1].next_multiple_of(512)..starts[11] - 16).step_by(512) {
+            for (end, filling) in [(sector + 512, 0), (sector + 512, 0xa5), (bytes.len(), 0)] {
+                let mut bad = bytes.clone();
+                bad[sector..end.min(bytes.len())].fill(filling);
+                // Zeros from the start of a transaction into the last one look like one unfinished write.
+                let is_hidden = filling == 0
+                    && end > starts[11]
+                    && starts.iter().any(|start| (start - 15..start + 8).contains(&sector));
+                match adopted(&bad) {
+                    Ok(_) | Err(ShelfError::Torn { .. }) if is_hidden => {}
+                    Err(ShelfError::Corrupt { .. }) => {}
+                    Ok(_) if end < bytes.len() => {}
+                    other => panic!("size {size}, {filling} in {sector}..{end}: {other:?}"),
+                }
+            }
+        }
+    }
+}
+
+/// Stock Durus keeps the zeros that a power failure has left, and earlier releases have sealed any zeros.
+#[test]
+fn zeros_in_place_of_whole_transactions_are_damage_if_they_begin_in_a_record() {
+    let (mut bytes, starts) = with_orders(&plain_file(&[(0, b"root", &[])], &[]), 420);
+    bytes[starts[3]..starts[5]].fill(0);
+    assert_matches!(adopted(&bytes), Ok(_));
+    bytes[starts[3] / 512 * 512..starts[3]].fill(0);
+    assert_matches!(adopted(&bytes), Err(ShelfError::Corrupt { offset, .. }) if offset == starts[3] as u64);
+    let meta = crate::shelf::adopt::seal_meta(Generation(1), Tip::default(), 0);
+    bytes.extend(build(&Chain(Sha1::digest(&bytes).into()), &meta, &[]).bytes);
+    assert_matches!(open(&bytes), Ok((_, None)));
+}
+
+#[test]
+fn a_torn_transaction_of_stock_durus_may_contain_a_file_and_lack_sectors() {
+    for before in beginnings() {
+        let (whole, _) = with_orders(&before, 50);
+        let (inner, _) = with_orders(&plain_file(&[], &[]), 20);
+        let is_torn = |last: &[u8]| {
+            let found = adopted(&[&whole[..], last].concat());
+            matches!(found, Err(ShelfError::Torn { offset, .. }) if offset == whole.len() as u64)
+        };
+        let mut last = plain_transaction(&[(0, b"root", &[30]), (30, &inner, &[0])]);
+        assert!((1..last.len()).all(|len| is_torn(&last[..len])));
+        last[..8].fill(0);
+        assert!((9..=last.len()).all(|len| is_torn(&last[..len])));
+
+        let refs = Vec::from_iter((0..60).map(|nth| [nth * 8]));
+        let objects =
+            Vec::from_iter((30..).zip(&refs).map(|(oid, to)| (oid, &[7; 12][..], &to[..])));
+        let mut last = plain_transaction(&objects);
+        let first_sector_bytes = 512 - whole.len() % 512;
+        last[..first_sector_bytes.max(8)].fill(0);
+        assert!(is_torn(&last));
+    }
+}
+
+/// A node syncs several transactions at once, and knows whether it has acknowledged them. Nobody else knows that.
+#[test]
+fn zeros_in_several_chained_transactions_are_torn_only_for_a_node() {
+    let disk = MemDisk::new();
+    let mut shelf = Shelf::create(&disk, "f").unwrap();
+    for oid in 0..3 {
+        commit(&mut shelf, &[(oid, &[7; 1000], &[])]);
+    }
+    let mut bytes = get(&disk, "f");
+    bytes[3072..].fill(0);
+    assert_matches!(adopted(&bytes), Err(ShelfError::Torn { .. }));
+    bytes[2048..].fill(0);
+    assert_matches!(adopted(&bytes), Err(ShelfError::Corrupt { .. }));
+    assert_matches!(open(&bytes), Ok((_, Some(_))));
+}
+
 #[test]
 fn plain_files_are_recognised_even_if_torn() {
     let plain = plain_file(&[(0, b"root", &[])], &[&[(1, b"", &[])]]);

@@ -38,7 +38,7 @@ pub enum PrepareError {
     Rescue(#[from] RescueError),
     #[error("cannot import {}: {source}. {}", path.display(), import_error_advice(source))]
     Import { path: PathBuf, source: io::Error },
-    #[error("cannot import: {0}")]
+    #[error("cannot import: {0}{advice}", advice = .0.advice_on_damage())]
     ImportShelf(ShelfError),
     #[error(
         "cannot import {}: a Durus server has it open; stop that server first, so that the copy includes all its \
