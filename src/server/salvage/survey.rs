@@ -13,7 +13,7 @@ use roaring::RoaringTreemap;
 
 use super::gap::{RecordOrJunk, UnchainedRecord, UnverifiedRegion};
 use super::proof::{TX_BYTES_MIN, TransactionVerifier, VerifiedTransaction};
-use super::record::RecordHeader;
+use super::record::{RecordHeader, has_consistent_pickles};
 use super::report::Damage;
 use super::source::DamagedFileReader;
 
@@ -135,6 +135,9 @@ impl DamageScanFindings {
             return Ok((DamageScanFindings::default(), end));
         }
         if end.as_ref().is_some_and(|end| end.foreign.is_some()) {
+            if !have_consistent_pickles(source, &foreign)? {
+                return Ok((findings, None));
+            }
             foreign.iter().for_each(|(offset, records)| findings.add_records(*offset, records));
         }
         Ok((findings, end))
@@ -209,7 +212,7 @@ impl DamageScanFindings {
         let has_only_records = !gap.items.is_empty() && gap.items.iter().all(is_readable);
         let is_foreign = is_unchained_end && start > 0 && !is_short && has_only_records;
         let believed_to = if self.is_unchained_file || is_foreign {
-            end_of_complete_transactions(gap, torn)
+            torn.map_or_else(|| end_of_complete_transactions(gap, verifier), Ok)?
         } else {
             0
         };
@@ -285,16 +288,37 @@ impl DamageScanFindings {
     }
 }
 
-/// The offset up to which the stock Durus transactions in a gap are complete. A transaction that looks torn but is
-/// followed by others only has a wrong length.
-fn end_of_complete_transactions(gap: &UnverifiedRegion, torn: Option<u64>) -> u64 {
-    let is_last = |torn: &u64| {
-        !gap.items.iter().any(|item| {
-            let RecordOrJunk::Record(record) = item else { return false };
-            record.is_first_in_transaction && record.range.start > torn + 8
-        })
-    };
-    torn.filter(is_last).unwrap_or(gap.range.end)
+/// Whether all records of these transactions agree with themselves. No hash covers them.
+fn have_consistent_pickles(
+    source: &DamagedFileReader,
+    transactions: &[(u64, Vec<TxRecordLocation>)],
+) -> Result<bool, DiskError> {
+    for (tx, records) in transactions {
+        for TxRecordLocation { offset, len, .. } in records {
+            if !has_consistent_pickles(&source.read(tx + offset + 16..tx + offset + 8 + len)?) {
+                return Ok(false);
+            }
+        }
+    }
+    Ok(true)
+}
+
+/// The offset up to which the stock Durus transactions in a gap are complete, if damage has stopped the ordinary scan.
+/// The last one is not complete if it still has the length 0.
+fn end_of_complete_transactions(
+    gap: &UnverifiedRegion,
+    verifier: &mut TransactionVerifier<'_>,
+) -> Result<u64, DiskError> {
+    let last_start = gap.items.iter().rev().find_map(|item| match item {
+        RecordOrJunk::Record(record) if record.is_first_in_transaction => {
+            Some(record.range.start - 8)
+        }
+        _ => None,
+    });
+    Ok(match last_start {
+        Some(start) if verifier.bytes(start, 8)? == [0; 8] => start,
+        _ => gap.range.end,
+    })
 }
 
 /// Whether the gap ends with an object's record, where a chain record should follow.

@@ -353,6 +353,32 @@ fn a_plain_file_keeps_what_agrees_with_itself() {
 }
 
 #[test]
+fn damage_in_a_plain_file_hides_neither_later_commits_nor_an_unfinished_one() {
+    let base = [page(0, b"root", &[1, 2]), page(1, b"one", &[]), page(2, b"two", &[])];
+    let commits = [b"early", b"later", b"final"].map(|text| vec![page(1, text, &[])]);
+    let history = History::of(&base, &commits, 3);
+    let start_of = |text: &[u8]| history.after(text) - 5 - 23 - 28 - 8;
+    let flip = |bytes: &mut Vec<u8>| bytes[start_of(b"early") + 3] ^= 1;
+    assert!(!history.salvage("a flipped length", flip).has_loss());
+    let killed = history.salvage("and a kill", |bytes| {
+        flip(bytes);
+        bytes[start_of(b"final")..][..8].fill(0);
+    });
+    assert!(killed.has_loss(), "{killed:#?}");
+}
+
+#[test]
+fn damage_in_what_stock_durus_has_appended_is_a_loss() {
+    let mut history = History::of(&[page(0, b"root", &[])], &[vec![page(0, b"chained", &[])]], 0);
+    let (oid, data, refs) = page(0, b"appended", &[]);
+    history.bytes.extend(testing::plain_transaction(&[(oid, &data, &refs)]));
+    history.versions.entry(oid).or_default().push(testing::record(oid, &data, &refs).to_vec());
+    assert!(history.salvage("none", |_| {}).damage.is_empty());
+    let end = history.after(b"appended");
+    assert_eq!(affected(&history.inverted(end..end + 2)), [(0, SalvagedVersionKind::Older)]);
+}
+
+#[test]
 fn the_pieces_of_a_node_are_read_as_one_file() {
     let history = site(100);
     let mut bytes = history.bytes.clone();
