@@ -21,7 +21,7 @@ use packmaster_core::storage::{Disk, DiskFile};
 use packmaster_core::types::Oid;
 use packmaster_server::config::host_and_port;
 use packmaster_server::disk::posix::PosixDisk;
-use packmaster_server::{errln, outln};
+use packmaster_server::outln;
 use roaring::RoaringTreemap;
 
 use super::export::build_and_rename;
@@ -29,11 +29,9 @@ use crate::client::durus::{DurusClient, LoadResponse};
 use crate::tools::destination::check_new_file_path;
 use crate::tools::split_dir_and_name;
 
+mod dfs20;
 mod sqlite;
 
-/// The first bytes of the older file format, and the offset of its first record.
-const DFS20_MAGIC: &[u8; 6] = b"DFS20\0";
-const DFS20_FIRST_RECORD_OFFSET: u64 = 14;
 const SQLITE_MAGIC: &[u8; 6] = b"SQLite";
 const OBJECTS_PER_LOAD_REQUEST: usize = 500;
 /// Length of a transaction in the intermediate file, in bytes.
@@ -86,9 +84,9 @@ fn copy_source_to_staging_file(source: &str, disk: &dyn Disk, name: &str) -> Res
     let mut head = [0; 6];
     let _ = file.read(&mut head)?;
     match &head {
-        DFS20_MAGIC => {
+        dfs20::MAGIC => {
             let mut loose = create()?;
-            copy_objects_from_dfs20(file, &mut loose)?;
+            dfs20::copy_objects(file, &mut loose)?;
             loose.write_last_transaction()
         }
         SQLITE_MAGIC => sqlite::copy_consistent_snapshot(path, create)?.write_last_transaction(),
@@ -138,49 +136,6 @@ fn copy_objects_from_server(client: &mut DurusClient, to: &mut ImportStagingFile
         todo.extend(&gone);
         missing = gone;
     }
-}
-
-/// Reads files of Durus 3.7 and older: records with a length of 4 bytes, a 0 after each transaction, and an index
-/// somewhere between them.
-fn copy_objects_from_dfs20(mut file: BufReader<File>, to: &mut ImportStagingFile) -> Result<()> {
-    let number = |file: &mut BufReader<File>, len: usize| -> io::Result<u64> {
-        let mut bytes = [0; 8];
-        file.read_exact(&mut bytes[8 - len..])?;
-        Ok(u64::from_be_bytes(bytes))
-    };
-    let index = number(&mut file, 8)?;
-    let end = file.get_ref().metadata()?.len();
-    let mut at: u64 = DFS20_FIRST_RECORD_OFFSET;
-    let mut record: Vec<u8> = Vec::new();
-    // A transaction counts only when it is complete.
-    let mut transaction: Vec<(u64, Vec<u8>)> = Vec::new();
-    while at < end {
-        if at == index {
-            let len = number(&mut file, 8)?;
-            file.seek_relative(i64::try_from(len)?)?;
-            at += 8 + len;
-            continue;
-        }
-        let len = match number(&mut file, 4) {
-            Ok(len) if at + 4 + len <= end => len,
-            _ => break,
-        };
-        at += 4 + len;
-        if len == 0 {
-            for (oid, record) in transaction.drain(..) {
-                to.append_object(oid, &record)?;
-            }
-            continue;
-        }
-        record.resize(len as usize, 0);
-        file.read_exact(&mut record)?;
-        let oid = record.first_chunk().map(|oid| u64::from_be_bytes(*oid));
-        transaction.push((oid.context("a record has no oid")?, record.clone()));
-    }
-    if !transaction.is_empty() || at < end {
-        errln!("the source ends with an incomplete transaction, which is left out");
-    }
-    Ok(())
 }
 
 /// A file with an empty base, to which objects are appended as they arrive.
@@ -245,7 +200,7 @@ mod tests {
         };
         let first = [put(0, b"root", &[1]), put(1, b"one", &[]), vec![0; 4]].concat();
         let index = 14 + first.len() as u64;
-        let mut bytes = [&DFS20_MAGIC[..], &index.to_be_bytes(), &first].concat();
+        let mut bytes = [&dfs20::MAGIC[..], &index.to_be_bytes(), &first].concat();
         bytes.extend([&5_u64.to_be_bytes()[..], b"index"].concat());
         bytes.extend([put(1, b"uno", &[]), vec![0; 4], put(1, b"torn", &[])].concat());
         fs::write(&old, bytes)?;
