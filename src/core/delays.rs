@@ -239,7 +239,7 @@ pub(crate) const PROBE_PAUSE_MS: u64 = 5;
 pub(crate) const STALL_MS: u64 = 400;
 /// The longest that `STALL_MS` grows to.
 pub const STALL_MS_MAX: u64 = 5000;
-/// How often a node notes on its disk how far its file is synced.
+/// How often a node syncs its record of how far its file is synced.
 pub(crate) const NOTE_SYNCED_MS: u64 = 1000;
 
 // ---- packs ----

@@ -313,6 +313,9 @@ mutants! {
     RaftBelievedFromCache: "both copies of the Raft log are written again before they are used", "PostgreSQL 2018";
     PromiseFromCache: "a promise is written again before it is used", "PostgreSQL 2018";
     DamagedWaitForSound: "damaged files are restored from each other, without an undamaged one", "CTRL paper";
+    SyncNotNoted: "how far the file is synced is noted before anything is acknowledged", "packmaster 0.9.0";
+    NoteBeforeSync: "an offset is noted as synced only after its sync", "design";
+    NoteLowered: "a sync of the record keeps what later appends have noted", "design";
     NoteOutlivesCut: "nothing above a cut is recorded as synced", "PostgreSQL 2018";
     RestoreRechainsCommits: "commits that a restore gives up lose their objects in the new file", "design";
     RestoreBuiltOnce: "the base of a restore is built twice, since other nodes may fetch it without a build of their \

@@ -30,6 +30,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 pub use damage::{DamageTarget, Image, LostFile};
 pub use memory::MemoryCorruptionDisk;
+use packmaster_core::storage::synced::SYNCED;
 use packmaster_core::storage::{Disk, DiskError, DiskFile, DiskVerb};
 use trouble::DiskFaults;
 pub use trouble::{BuildDefect, Error, FreeSpace};
@@ -472,6 +473,15 @@ impl SimFile {
             FileOp::Truncate { len } => _ = inode.rotten.split_off(len),
         }
         apply(&mut inode.written, &op);
+        // A node overwrites its note after each sync. If every version could survive, a crash would have too many
+        // outcomes to enumerate. An earlier one is only a lower offset, like the synced record.
+        if self.name == SYNCED
+            && let FileOp::Write { offset, data } = &op
+        {
+            inode.pending.pop_if(|last| {
+                matches!(last, FileOp::Write { offset: at, data: old } if at == offset && old.len() <= data.len())
+            });
+        }
         inode.pending.push(op);
     }
 }

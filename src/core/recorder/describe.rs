@@ -92,7 +92,7 @@ pub fn is_routine_input(input: &Input) -> bool {
 pub fn is_routine_action(action: &Action) -> bool {
     match action {
         Action::RaftPersist { record, .. } => record.entries.is_empty(),
-        Action::Disk { work: DiskTask::Append { .. } | DiskTask::NoteSynced { .. }, .. } => true,
+        Action::Disk { work: DiskTask::Append { .. } | DiskTask::RaiseSynced { .. }, .. } => true,
         Action::Disk { work, .. } => matches!(work, DiskTask::LookAtNames(_)),
         Action::Exit { .. } | Action::StartAgain { .. } => false,
         _ => true,
@@ -177,7 +177,7 @@ pub fn describe_action(action: &Action) -> String {
 /// A disk task in one line.
 pub fn task(work: &DiskTask) -> String {
     match work {
-        DiskTask::Append { file, offset, bytes } => {
+        DiskTask::Append { file, offset, bytes, .. } => {
             format!("append {} bytes at {offset} to {}", bytes.len(), file.name())
         }
         DiskTask::Promise { epoch } => format!("promise {epoch}"),
@@ -188,7 +188,8 @@ pub fn task(work: &DiskTask) -> String {
         }
         DiskTask::NoteMissingCommits(_) => "note what is known of missing commits".into(),
         DiskTask::NoteLoss(loss) => format!("note a loss in a file that ended at {}", loss.end),
-        DiskTask::NoteSynced { generation, offset } => {
+        DiskTask::ResetSynced { generation, offset }
+        | DiskTask::RaiseSynced { generation, offset } => {
             format!("note that generation {generation} is synced up to {offset}")
         }
         DiskTask::LookAtNames(look) => format!("check whether {} exists", look.name),

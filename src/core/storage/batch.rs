@@ -76,7 +76,15 @@ mod tests {
     fn batches(sync_us: u64, part_us: u64) -> Vec<usize> {
         let file = MemDisk::default().create("current").unwrap();
         let append = |len| {
-            (0, DiskTask::Append { file: file.clone(), offset: 0, bytes: vec![0; len].into() })
+            (
+                0,
+                DiskTask::Append {
+                    file: file.clone(),
+                    offset: 0,
+                    bytes: vec![0; len].into(),
+                    note_for: None,
+                },
+            )
         };
         let mut limit = BatchLimit::new(PART as u64);
         limit.begin_batch(&[append(1)]);

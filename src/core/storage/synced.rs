@@ -10,16 +10,22 @@
 //! can fetch everything again. A single node must. Bytes that were never synced were never acknowledged, and are cut
 //! off like a torn end. Damaged synced bytes are never cut off.
 //!
-//! **The record** is never ahead of the disk, but may be behind. It is written about once a second, lowered before the
-//! file is cut, and written at each start. The file `synced` has two slots, 4096 bytes apart, which are overwritten in
-//! turn, so that it needs no space on a full disk. Each slot holds five big-endian numbers: a count that grows with
-//! each record (8 bytes), generation (8), offset (8), flags (8; 1: clean), and the CRC32C of these (4). The valid slot
-//! with the greater count is the record. If the newer slot could be lost and the older one would be wrong (after a cut
-//! or a start), both are written.
+//! **The record** is never ahead of the disk. After each sync of the current file, and before the core learns of that
+//! sync, the new offset is *noted*: written, but not synced. So after a crash of the process the record covers every
+//! acknowledged commit. A power failure may lose or tear the note. Then the last synced record counts. The record is
+//! synced about once a second, when it is lowered before a cut, and at each start.
+//!
+//! The file `synced` has two slots, 4096 bytes apart, which are overwritten in place, so that it needs no space on a
+//! full disk. Each slot holds five big-endian numbers: a count that grows with each record (8 bytes), generation (8),
+//! offset (8), flags (8; 1: clean, 2: a note), and the CRC32C of these (4). The valid slot with the greater count is
+//! the record. The slot with the last synced record is never the one that is overwritten. If the newer slot could be
+//! lost and the older one would be wrong (after a cut or a start), both are written.
 //!
 //! Earlier versions wrote 20 bytes: generation, offset and their CRC32C.
 
-use super::{Disk, DiskError, crc, whole};
+use std::sync::Arc;
+
+use super::{Disk, DiskError, DiskFile, crc, whole};
 use crate::types::Generation;
 
 /// Name of the record's file.
@@ -29,6 +35,7 @@ const SLOT_LEN: usize = 4096;
 const SLOT_USED_BYTES: usize = 36;
 const LEGACY_FILE_BYTES: usize = 20;
 const CLEAN_EXIT_FLAG: u64 = 1;
+const NOTE_FLAG: u64 = 2;
 
 /// The contents of a record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -44,17 +51,20 @@ pub struct SyncedPosition {
 impl SyncedPosition {
     fn encode_slot(self, count: u64) -> Vec<u8> {
         let flags = if self.clean { CLEAN_EXIT_FLAG } else { 0 };
-        let numbers = [count, self.generation.0, self.offset, flags];
-        let mut slot = crc::with_checksum(numbers.map(u64::to_be_bytes).concat());
+        let mut slot = encode_numbers([count, self.generation.0, self.offset, flags]);
         slot.resize(SLOT_LEN, 0);
         slot
     }
 }
 
+fn encode_numbers(numbers: [u64; 4]) -> Vec<u8> {
+    crc::with_checksum(numbers.map(u64::to_be_bytes).concat())
+}
+
 /// The slots to overwrite.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum SlotsToOverwrite {
-    /// Only the slot with the older record.
+    /// Only the slot that does not have the last synced record.
     One,
     Both,
 }
@@ -64,6 +74,49 @@ struct NewestSyncedRecord {
     slot: usize,
     write_count: u64,
     position: SyncedPosition,
+    is_note: bool,
+}
+
+impl NewestSyncedRecord {
+    /// The offset of the slot that may be overwritten.
+    fn spare_slot_offset(&self) -> u64 {
+        let slot = if self.is_note { self.slot } else { 1 - self.slot };
+        (slot * SLOT_LEN) as u64
+    }
+}
+
+/// Writes notes, each with one system call. It is valid until anything else writes or replaces the file.
+pub(super) struct NoteWriter {
+    file: Arc<dyn DiskFile>,
+    slot_offset: u64,
+    write_count: u64,
+}
+
+impl NoteWriter {
+    /// None if another program has removed or spoilt the file. The next synced record repairs that.
+    pub fn open(disk: &dyn Disk) -> Result<Option<NoteWriter>, DiskError> {
+        let file = match disk.open(SYNCED) {
+            Err(DiskError::Missing { .. }) => return Ok(None),
+            opened => opened?,
+        };
+        let bytes = whole::read_prefix(&*file, 2 * SLOT_LEN as u64)?;
+        let newest = decode_newest_record(&bytes).filter(|_| bytes.len() == 2 * SLOT_LEN);
+        Ok(newest.map(|newest| NoteWriter {
+            file,
+            slot_offset: newest.spare_slot_offset(),
+            write_count: newest.write_count + 1,
+        }))
+    }
+
+    /// Notes that the file of `generation` is durable up to `offset`.
+    pub fn note(&self, generation: Generation, offset: u64) -> Result<(), DiskError> {
+        let note = encode_numbers([self.write_count, generation.0, offset, NOTE_FLAG]);
+        match self.file.write_at(self.slot_offset, &note) {
+            // A file system that copies on write is full. The reserve is kept for what cannot be left out.
+            Err(error) if error.is_write_without_space() => Ok(()),
+            written => written,
+        }
+    }
 }
 
 /// Records that the file of `generation` is durable up to `offset`. The directory is not synced, so a power failure may
@@ -75,6 +128,13 @@ pub fn write(disk: &dyn Disk, generation: Generation, offset: u64) -> Result<(),
     let was_further = read(disk)?.is_some_and(is_further);
     let slots = if was_further { SlotsToOverwrite::Both } else { SlotsToOverwrite::One };
     write_record(disk, SyncedPosition { generation, offset, clean: false }, slots)
+}
+
+/// Like `write`, but keeps a greater offset, which later appends have noted.
+pub(super) fn raise(disk: &dyn Disk, generation: Generation, offset: u64) -> Result<(), DiskError> {
+    let noted = if !mutant!(NoteLowered) { recorded_offset(disk, generation)? } else { 0 };
+    let position = SyncedPosition { generation, offset: offset.max(noted), clean: false };
+    write_record(disk, position, SlotsToOverwrite::One)
 }
 
 /// Like `write`, for a start or a cut: overwrites both slots, so that earlier records no longer count.
@@ -129,19 +189,18 @@ pub fn recorded_offset(disk: &dyn Disk, generation: Generation) -> Result<u64, D
 }
 
 fn read_newest_record(disk: &dyn Disk) -> Result<Option<NewestSyncedRecord>, DiskError> {
-    let Some(bytes) = whole::read_if_exists(disk, SYNCED, 2 * SLOT_LEN as u64)? else {
-        return Ok(None);
-    };
+    let bytes = whole::read_if_exists(disk, SYNCED, 2 * SLOT_LEN as u64)?;
+    Ok(bytes.and_then(|bytes| decode_newest_record(&bytes)))
+}
+
+fn decode_newest_record(bytes: &[u8]) -> Option<NewestSyncedRecord> {
     if bytes.len() <= LEGACY_FILE_BYTES {
-        let record = |position| NewestSyncedRecord { slot: 0, write_count: 0, position };
-        return Ok(decode_legacy_record(&bytes).map(record));
+        let position = decode_legacy_record(bytes)?;
+        return Some(NewestSyncedRecord { slot: 0, write_count: 0, position, is_note: false });
     }
     let slots = bytes.chunks(SLOT_LEN).enumerate();
-    let whole = slots.filter_map(|(slot, bytes)| {
-        let (write_count, position) = decode_slot(bytes)?;
-        Some(NewestSyncedRecord { slot, write_count, position })
-    });
-    Ok(whole.max_by_key(|newest| newest.write_count))
+    let whole = slots.filter_map(|(slot, bytes)| decode_slot(slot, bytes));
+    whole.max_by_key(|newest| newest.write_count)
 }
 
 fn write_record(
@@ -162,7 +221,7 @@ fn write_record(
             super::reserve::overwrite(
                 disk,
                 &*file,
-                ((1 - newest.slot) * SLOT_LEN) as u64,
+                newest.spare_slot_offset(),
                 &note.encode_slot(count),
             )?;
         }
@@ -171,12 +230,18 @@ fn write_record(
     file.sync()
 }
 
-fn decode_slot(slot: &[u8]) -> Option<(u64, SyncedPosition)> {
-    let numbers = crc::strip_checksum(slot.get(..SLOT_USED_BYTES)?)?;
+fn decode_slot(slot: usize, bytes: &[u8]) -> Option<NewestSyncedRecord> {
+    let numbers = crc::strip_checksum(bytes.get(..SLOT_USED_BYTES)?)?;
     let number = |at: usize| Some(u64::from_be_bytes(numbers[at..at + 8].try_into().ok()?));
-    let clean = number(24)? == CLEAN_EXIT_FLAG;
-    let generation = Generation(number(8)?);
-    Some((number(0)?, SyncedPosition { generation, offset: number(16)?, clean }))
+    let (generation, flags) = (Generation(number(8)?), number(24)?);
+    let position =
+        SyncedPosition { generation, offset: number(16)?, clean: flags == CLEAN_EXIT_FLAG };
+    Some(NewestSyncedRecord {
+        slot,
+        write_count: number(0)?,
+        position,
+        is_note: flags == NOTE_FLAG,
+    })
 }
 
 fn decode_legacy_record(bytes: &[u8]) -> Option<SyncedPosition> {
@@ -228,6 +293,21 @@ mod tests {
         assert_eq!(recorded_offset(&disk, FIRST).unwrap(), 300);
         lower_offset_to(&disk, 350).unwrap();
         assert_eq!(recorded_offset(&disk, FIRST).unwrap(), 300, "a cut never increases it");
+    }
+
+    #[test]
+    fn the_last_synced_record_outlives_all_notes_and_the_write_after_them() {
+        let disk = MemDisk::default();
+        assert!(NoteWriter::open(&disk).unwrap().is_none());
+        begin(&disk, FIRST, 100).unwrap();
+        for offset in [200, 300] {
+            NoteWriter::open(&disk).unwrap().unwrap().note(FIRST, offset).unwrap();
+            assert_eq!(recorded_offset(&disk, FIRST).unwrap(), offset);
+        }
+        raise(&disk, FIRST, 200).unwrap();
+        assert_eq!(recorded_offset(&disk, FIRST).unwrap(), 300);
+        spoil_newest(&disk);
+        assert_eq!(recorded_offset(&disk, FIRST).unwrap(), 100);
     }
 
     #[test]

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::block_repair::{self, BlockPatch, RepairOutcome};
 use super::loss::{self, LossBound};
+use super::synced::NoteWriter;
 use super::{
     Disk, DiskError, DiskFile, DiskVerb, disk_space, file_check, lost_end, promise, reserve,
     synced, waiting_tasks, whole,
@@ -129,6 +130,9 @@ pub enum DiskTask {
         offset: u64,
         /// The bytes to write, unchanged.
         bytes: Bytes,
+        /// If the bytes end a transaction of the current file: its generation. Their end is then noted after the sync
+        /// (see `synced`).
+        note_for: Option<Generation>,
     },
     /// Stores the promise not to accept appends of epochs below `epoch`.
     Promise {
@@ -152,8 +156,15 @@ pub enum DiskTask {
     NoteLoss(LossBound),
     /// Records what a single node knows of missing commits; see `lost_end`.
     NoteMissingCommits(Box<LostEnd>),
-    /// Records how far the file of `generation` is durable; see `synced`.
-    NoteSynced {
+    /// Records how far a file that becomes the current one is durable; see `synced`.
+    ResetSynced {
+        /// The generation of the data file.
+        generation: Generation,
+        /// All bytes before this offset are synced.
+        offset: u64,
+    },
+    /// Makes the record of the current file durable. A greater offset that appends have noted stays.
+    RaiseSynced {
         /// The generation of the data file.
         generation: Generation,
         /// All bytes before this offset are synced.
@@ -222,6 +233,39 @@ pub struct DiskTaskExecutor {
     waits_for_space: bool,
     /// An append that has found no space, and all tasks after it.
     waiting: Vec<(u64, DiskTask)>,
+    /// Open while only appends follow each other.
+    note_writer: Option<NoteWriter>,
+}
+
+/// What a [`DiskTask::Append`] adds to its file, with the number of the task.
+struct AppendPart {
+    number: u64,
+    offset: u64,
+    bytes: Bytes,
+    note_for: Option<Generation>,
+}
+
+/// An append that waits for its sync.
+struct WrittenAppend {
+    number: u64,
+    file: Arc<dyn DiskFile>,
+    note: Option<(Generation, u64)>,
+}
+
+impl AppendPart {
+    fn end(&self) -> u64 {
+        self.offset + self.bytes.len() as u64
+    }
+
+    fn written_to(&self, file: &Arc<dyn DiskFile>) -> WrittenAppend {
+        let note = self.note_for.map(|generation| (generation, self.end()));
+        WrittenAppend { number: self.number, file: file.clone(), note }
+    }
+
+    fn into_task(self, file: &Arc<dyn DiskFile>) -> (u64, DiskTask) {
+        let AppendPart { number, offset, bytes, note_for } = self;
+        (number, DiskTask::Append { file: file.clone(), offset, bytes, note_for })
+    }
 }
 
 impl DiskTaskExecutor {
@@ -269,52 +313,106 @@ impl DiskTaskExecutor {
         tasks: Vec<(u64, DiskTask)>,
     ) -> Vec<(u64, Result<DiskTaskResult, DiskError>)> {
         let mut results = Vec::with_capacity(tasks.len());
-        let mut written: Vec<(u64, Arc<dyn DiskFile>)> = Vec::new();
-        let broken = &mut self.first_failure;
+        let mut written: Vec<WrittenAppend> = Vec::new();
         let mut tasks = tasks.into_iter().peekable();
         while let Some((number, task)) = tasks.next() {
-            if let Some(why) = &broken {
+            if let Some(why) = &self.first_failure {
                 results.push((number, Err(skipped_after_failure_error(why))));
                 continue;
             }
-            if let DiskTask::Append { file, offset, bytes } = task {
-                let (numbers, parts) =
-                    take_adjacent_appends((number, bytes), &file, offset, &mut tasks);
-                let bytes = if parts.len() == 1 { parts[0].clone() } else { parts.concat().into() };
+            if let DiskTask::Append { file, offset, bytes, note_for } = task {
+                let first = AppendPart { number, offset, bytes, note_for };
+                let (parts, bytes) = take_adjacent_appends(first, &file, &mut tasks);
                 match write_append_using_reserve(disk, &*file, offset, &bytes) {
-                    Ok(()) => written.extend(numbers.iter().map(|number| (*number, file.clone()))),
+                    Ok(()) => written.extend(parts.iter().map(|part| part.written_to(&file))),
                     Err(error) if self.waits_for_space && error.is_write_without_space() => {
-                        sync_appended_files(&mut written, &mut results, broken);
+                        self.sync_appended_files(disk, &mut written, &mut results);
                         results.push((number, Err(error)));
-                        self.waiting
-                            .extend(numbers.into_iter().zip(appends_of(parts, &file, offset)));
+                        self.waiting.extend(parts.into_iter().map(|part| part.into_task(&file)));
                         self.waiting.extend(tasks.by_ref());
                     }
                     Err(error) => {
                         let why = error.to_string();
-                        *broken = Some(why.clone());
-                        sync_appended_files(&mut written, &mut results, broken);
+                        self.first_failure = Some(why.clone());
+                        self.sync_appended_files(disk, &mut written, &mut results);
                         results.push((number, Err(error)));
-                        for other in &numbers[1..] {
-                            results.push((*other, Err(skipped_after_failure_error(&why))));
+                        for other in &parts[1..] {
+                            results.push((other.number, Err(skipped_after_failure_error(&why))));
                         }
                     }
                 }
                 continue;
             }
-            sync_appended_files(&mut written, &mut results, broken);
-            let result = match &broken {
+            self.sync_appended_files(disk, &mut written, &mut results);
+            self.note_writer = None;
+            let result = match &self.first_failure {
                 Some(why) => Err(skipped_after_failure_error(why)),
                 None => perform_non_append_task(disk, task),
             };
             let result = result.map_err(|error| disk_space::note_if_full(disk, error, 0));
             if let Err(error) = &result {
-                broken.get_or_insert_with(|| error.to_string());
+                self.first_failure.get_or_insert_with(|| error.to_string());
             }
             results.push((number, result));
         }
-        sync_appended_files(&mut written, &mut results, broken);
+        self.sync_appended_files(disk, &mut written, &mut results);
         results
+    }
+
+    /// Syncs each written file once, notes how far that is, and then reports the appends as done.
+    fn sync_appended_files(
+        &mut self,
+        disk: &dyn Disk,
+        written: &mut Vec<WrittenAppend>,
+        results: &mut Vec<(u64, Result<DiskTaskResult, DiskError>)>,
+    ) {
+        let mut synced: Vec<(&Arc<dyn DiskFile>, Option<String>)> = Vec::new();
+        for WrittenAppend { number, file, .. } in written.iter() {
+            let known = synced.iter().position(|(other, _)| Arc::ptr_eq(other, file));
+            let at = known.unwrap_or_else(|| {
+                let to_file = written.iter().filter(|other| Arc::ptr_eq(&other.file, file));
+                let note = to_file.rev().find_map(|append| append.note);
+                let failed = self.sync_and_note(disk, &**file, note).err();
+                synced.push((file, failed.map(|error| error.to_string())));
+                synced.len() - 1
+            });
+            let result = match &synced[at].1 {
+                None => Ok(DiskTaskResult::Nothing),
+                Some(why) => {
+                    self.first_failure.get_or_insert_with(|| why.clone());
+                    Err(skipped_after_failure_error(why))
+                }
+            };
+            results.push((*number, result));
+        }
+        written.clear();
+    }
+
+    fn sync_and_note(
+        &mut self,
+        disk: &dyn Disk,
+        file: &dyn DiskFile,
+        note: Option<(Generation, u64)>,
+    ) -> Result<(), DiskError> {
+        if mutant!(NoteBeforeSync) {
+            self.write_note(disk, note)?;
+        }
+        if !mutant!(AckBeforeSync) {
+            file.sync()?;
+        }
+        if !mutant!(SyncNotNoted) { self.write_note(disk, note) } else { Ok(()) }
+    }
+
+    fn write_note(
+        &mut self,
+        disk: &dyn Disk,
+        note: Option<(Generation, u64)>,
+    ) -> Result<(), DiskError> {
+        let Some((generation, offset)) = note else { return Ok(()) };
+        if self.note_writer.is_none() {
+            self.note_writer = NoteWriter::open(disk)?;
+        }
+        self.note_writer.as_ref().map_or(Ok(()), |writer| writer.note(generation, offset))
     }
 }
 
@@ -342,68 +440,30 @@ fn write_append_using_reserve(
     Err(disk_space::note_if_full(disk, error, bytes.len() as u64))
 }
 
-/// Takes consecutive appends to one file, so that they are written at once. Returns their numbers and their bytes.
+/// Takes consecutive appends to one file, so that they are written at once. Also returns their joined bytes.
 fn take_adjacent_appends(
-    first: (u64, Bytes),
+    first: AppendPart,
     file: &Arc<dyn DiskFile>,
-    offset: u64,
     tasks: &mut Peekable<std::vec::IntoIter<(u64, DiskTask)>>,
-) -> (Vec<u64>, Vec<Bytes>) {
-    let (number, bytes) = first;
-    let mut numbers = vec![number];
-    let mut len = bytes.len();
-    let mut parts = vec![bytes];
-    let fits = |(_, task): &(u64, DiskTask), len: usize| {
-        let DiskTask::Append { file: other, offset: at, bytes } = task else { return false };
-        let is_adjacent = Arc::ptr_eq(file, other) && *at == offset + len as u64;
-        is_adjacent && len + bytes.len() <= JOINED_WRITE_BYTES_MAX
+) -> (Vec<AppendPart>, Bytes) {
+    let (start, mut end) = (first.offset, first.end());
+    let mut parts = vec![first];
+    let fits = |(_, task): &(u64, DiskTask), end: u64| {
+        let DiskTask::Append { file: other, offset, bytes, .. } = task else { return false };
+        let is_adjacent = Arc::ptr_eq(file, other) && *offset == end;
+        is_adjacent && (end - start) as usize + bytes.len() <= JOINED_WRITE_BYTES_MAX
     };
-    while let Some((number, DiskTask::Append { bytes, .. })) = tasks.next_if(|task| fits(task, len))
+    while let Some((number, DiskTask::Append { offset, bytes, note_for, .. })) =
+        tasks.next_if(|task| fits(task, end))
     {
-        numbers.push(number);
-        len += bytes.len();
-        parts.push(bytes);
-    }
-    (numbers, parts)
-}
-
-/// The tasks that write these parts one after the other, beginning at `end`.
-fn appends_of(
-    parts: Vec<Bytes>,
-    file: &Arc<dyn DiskFile>,
-    mut end: u64,
-) -> impl Iterator<Item = DiskTask> {
-    parts.into_iter().map(move |bytes| {
-        let offset = end;
         end += bytes.len() as u64;
-        DiskTask::Append { file: file.clone(), offset, bytes }
-    })
-}
-
-/// Syncs each written file once, and then reports the appends as done.
-fn sync_appended_files(
-    written: &mut Vec<(u64, Arc<dyn DiskFile>)>,
-    results: &mut Vec<(u64, Result<DiskTaskResult, DiskError>)>,
-    broken: &mut Option<String>,
-) {
-    let mut synced: Vec<(Arc<dyn DiskFile>, Option<String>)> = Vec::new();
-    for (number, file) in written.drain(..) {
-        let known = synced.iter().position(|(other, _)| Arc::ptr_eq(other, &file));
-        let at = known.unwrap_or_else(|| {
-            let result = if !mutant!(AckBeforeSync) { file.sync() } else { Ok(()) };
-            let failed = result.err().map(|error| error.to_string());
-            synced.push((file, failed));
-            synced.len() - 1
-        });
-        let result = match &synced[at].1 {
-            None => Ok(DiskTaskResult::Nothing),
-            Some(why) => {
-                broken.get_or_insert_with(|| why.clone());
-                Err(skipped_after_failure_error(why))
-            }
-        };
-        results.push((number, result));
+        parts.push(AppendPart { number, offset, bytes, note_for });
     }
+    let bytes = match &parts[..] {
+        [only] => only.bytes.clone(),
+        parts => Vec::from_iter(parts.iter().map(|part| &part.bytes[..])).concat().into(),
+    };
+    (parts, bytes)
 }
 
 fn skipped_after_failure_error(why: &str) -> DiskError {
@@ -415,10 +475,13 @@ fn perform_non_append_task(disk: &dyn Disk, task: DiskTask) -> Result<DiskTaskRe
     match task {
         DiskTask::Append { .. } => unreachable!("appends are handled by the caller"),
         DiskTask::Promise { epoch } => whole::retry_if_removed(|| promise::write(disk, epoch))?,
-        DiskTask::NoteSynced { generation, offset } => {
+        DiskTask::ResetSynced { generation, offset } => {
             whole::retry_if_removed(|| synced::write(disk, generation, offset))?;
         }
         DiskTask::NoteMissingCommits(record) => lost_end::write(disk, &record)?,
+        DiskTask::RaiseSynced { generation, offset } => {
+            whole::retry_if_removed(|| synced::raise(disk, generation, offset))?;
+        }
         DiskTask::NoteLoss(loss) => whole::retry_if_removed(|| loss::write(disk, loss))?,
         DiskTask::CutBack { file, offset, keep_as, header } => {
             let cut_bytes = file.len()?.saturating_sub(offset);
@@ -572,6 +635,7 @@ mod tests {
             file: file.clone(),
             offset,
             bytes: Bytes::from_static(bytes),
+            note_for: None,
         };
         static LARGE: [u8; JOINED_WRITE_BYTES_MAX] = [b'l'; JOINED_WRITE_BYTES_MAX];
         let tasks = [

@@ -17,7 +17,8 @@ fn may_be_passed(task: &DiskTask) -> bool {
         | DiskTask::Promise { .. }
         | DiskTask::NoteLoss(_)
         | DiskTask::NoteMissingCommits(_)
-        | DiskTask::NoteSynced { .. }
+        | DiskTask::ResetSynced { .. }
+        | DiskTask::RaiseSynced { .. }
         | DiskTask::LookAtNames(_)
         | DiskTask::Remove { .. } => true,
         DiskTask::CutBack { .. }
@@ -60,6 +61,7 @@ mod tests {
             file: disk.create(name).unwrap(),
             offset: 0,
             bytes: "x".into(),
+            note_for: None,
         };
         let remove = |name: &str| DiskTask::Remove { names: vec![name.to_owned()] };
         let mut tasks = Vec::from_iter((1..).zip([

@@ -138,7 +138,7 @@ mod tests {
         let loss = LossBound { epoch: Epoch(3), generation: Generation(1), end: 9, bound: None };
         let tasks: [fn(LossBound) -> DiskTask; 4] = [
             |_| DiskTask::Promise { epoch: Epoch(4) },
-            |_| DiskTask::NoteSynced { generation: Generation(2), offset: 77 },
+            |_| DiskTask::RaiseSynced { generation: Generation(2), offset: 77 },
             DiskTask::NoteLoss,
             |_| DiskTask::Flip { target: "g2".into() },
         ];

@@ -463,7 +463,10 @@ mod tests {
         let file = posix.create("g").unwrap();
         for n in 0..100u64 {
             let bytes = Bytes::copy_from_slice(&n.to_be_bytes());
-            worker.give(vec![(n, DiskTask::Append { file: file.clone(), offset: 8 * n, bytes })]);
+            worker.give(vec![(
+                n,
+                DiskTask::Append { file: file.clone(), offset: 8 * n, bytes, note_for: None },
+            )]);
         }
         let done = collect(&mut inputs, 100);
         assert!(done.iter().enumerate().all(|(n, done)| *done == (n as u64, true)), "{done:?}");
@@ -512,7 +515,10 @@ mod tests {
         let closed = file.gate.lock().unwrap();
         for n in 0..50 {
             let bytes = Bytes::from_static(b"x");
-            worker.give(vec![(n, DiskTask::Append { file: file.clone(), offset: n, bytes })]);
+            worker.give(vec![(
+                n,
+                DiskTask::Append { file: file.clone(), offset: n, bytes, note_for: None },
+            )]);
         }
         drop(closed);
         assert!(collect(&mut inputs, 50).iter().all(|(_, fine)| *fine));

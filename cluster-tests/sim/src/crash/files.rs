@@ -8,8 +8,8 @@ use packmaster_core::datadir::identity;
 use packmaster_core::datadir::import::import as import_file;
 use packmaster_core::raft::RaftLog;
 use packmaster_core::storage::task::{CURRENT, DiskTask, RECOVERING, perform};
-use packmaster_core::storage::{Disk, DiskFile, loss, promise};
-use packmaster_core::types::{Epoch, NodeId};
+use packmaster_core::storage::{Disk, DiskFile, loss, promise, synced};
+use packmaster_core::types::{Epoch, Generation, NodeId};
 
 use super::content::{
     DataFileFixture, LARGE, RecoveredState, expect_prefix, plain_file, put, put_current, read,
@@ -32,6 +32,7 @@ pub fn operations() -> Vec<Operation> {
     ];
     all.extend([append("append", LARGE, 1), append("append of a few bytes", 5, 1)]);
     all.extend([append("append, three in a batch", LARGE, 3), append_and_promise()]);
+    all.push(append_noted());
     all.extend([promise_first(), promise_again(), cut_back(), cut_noted()]);
     all.extend([create(), rename(), remove()]);
     all
@@ -328,6 +329,7 @@ fn append(name: &'static str, len: usize, count: u64) -> Operation {
                 file: file.clone(),
                 offset: written.end(seq),
                 bytes: written.part(seq, seq + 1),
+                note_for: Some(Generation(1)),
             });
             run(&**disk, tasks.collect())?;
             *acked = DURABLE + count;
@@ -335,6 +337,45 @@ fn append(name: &'static str, len: usize, count: u64) -> Operation {
         }),
         check: Box::new(move |disk, crash| {
             let found = started(disk, crash.start)?;
+            expect_sound(&found, crash)?;
+            expect_prefix(&found, &history, crash.acked.max(DURABLE))?;
+            Ok(found.seq())
+        }),
+    }
+}
+
+/// The record of the synced offset is never ahead of the file, whatever a crash leaves of the notes. The task that
+/// syncs the record has an older offset, as when it was queued before the disk had reported the append.
+fn append_noted() -> Operation {
+    let history = DataFileFixture::of(2, LARGE).commits(2, LARGE, 2);
+    let written = history.clone();
+    let before = history.upto(DURABLE).to_vec();
+    let generation = Generation(1);
+    Operation {
+        name: "append, note, sync the note",
+        before: Box::new(move |disk| {
+            put_current(disk, &before)?;
+            start_node(disk, 0)
+        }),
+        act: Box::new(move |disk, acked| {
+            for seq in DURABLE..DURABLE + 2 {
+                let (offset, bytes) = (written.end(seq), written.part(seq, seq + 1));
+                let note_for = Some(generation);
+                let append = DiskTask::Append { file: open(disk)?, offset, bytes, note_for };
+                run(&**disk, vec![append, DiskTask::RaiseSynced { generation, offset }])?;
+                let noted = synced::recorded_offset(&**disk, generation)?;
+                ensure!(noted == written.end(seq + 1), "seq {} is not noted", seq + 1);
+                *acked = seq + 1;
+            }
+            Ok(())
+        }),
+        check: Box::new(move |disk, crash| {
+            let noted = synced::recorded_offset(&**disk, generation)?;
+            let found = started(disk, crash.start)?;
+            ensure!(noted <= found.bytes.len() as u64, "{noted} bytes are noted, but not there");
+            // Only a crash during a start can take both slots.
+            let least = history.end(crash.acked.max(DURABLE));
+            ensure!(noted >= least || crash.start > 1, "the record is back at {noted} bytes");
             expect_sound(&found, crash)?;
             expect_prefix(&found, &history, crash.acked.max(DURABLE))?;
             Ok(found.seq())
@@ -359,6 +400,7 @@ fn append_and_promise() -> Operation {
                 file: file.clone(),
                 offset: written.end(seq),
                 bytes: written.part(seq, seq + 1),
+                note_for: Some(Generation(1)),
             };
             let promise = DiskTask::Promise { epoch: Epoch(7) };
             run(&**disk, vec![part(DURABLE), promise, part(DURABLE + 1)])?;
@@ -456,7 +498,12 @@ fn cut_back() -> Operation {
             *acked = 1;
             run(
                 &**disk,
-                vec![DiskTask::Append { file, offset, bytes: onto.part(POINT, POINT + 2) }],
+                vec![DiskTask::Append {
+                    file,
+                    offset,
+                    bytes: onto.part(POINT, POINT + 2),
+                    note_for: Some(Generation(1)),
+                }],
             )?;
             *acked = 2;
             Ok(())

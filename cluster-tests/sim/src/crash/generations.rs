@@ -85,7 +85,7 @@ fn change(
     let file: Arc<dyn DiskFile> = next.file();
     let mut tasks = vec![DiskTask::Flip { target: SECOND.to_string() }];
     if !tail.is_empty() {
-        tasks.insert(0, DiskTask::Append { file, offset, bytes: tail.into() });
+        tasks.insert(0, DiskTask::Append { file, offset, bytes: tail.into(), note_for: None });
     }
     run(&**disk, tasks)?;
     *acked = 1;
@@ -216,7 +216,7 @@ fn fetch_rest(disk: &Arc<dyn Disk>, base: &[u8]) -> anyhow::Result<()> {
             let offset = blocks.offset(*block);
             let bytes = &base[offset as usize..(offset + blocks.len(*block)) as usize];
             let bytes = bytes::Bytes::copy_from_slice(bytes);
-            DiskTask::Append { file: file.clone(), offset, bytes }
+            DiskTask::Append { file: file.clone(), offset, bytes, note_for: None }
         };
         run(&**disk, pair.iter().map(append).collect())?;
     }

@@ -147,6 +147,16 @@ impl DiskState {
         }
     }
 
+    /// Fills the current file on the medium with zeros, from this offset to its end.
+    pub fn zero_current_from(&mut self, at: usize) {
+        for (_, number) in self.files_of(DamageTarget::Data) {
+            if let Some(inode) = self.inodes.get_mut(&number) {
+                inode.overwrite(at, &vec![0; inode.written.len().saturating_sub(at)]);
+                self.changed.insert(number);
+            }
+        }
+    }
+
     /// Flips a bit that a running process reads but did not write. With `early`, it is in the first half of the file.
     pub fn rot_alive(&mut self, part: DamageTarget, early: bool, rng: &mut Rng) -> Option<String> {
         let files = self.files_of(part);

@@ -352,6 +352,7 @@ pub(super) fn operation_for(mutant: Mutant) -> Option<&'static str> {
         M::IndexOfOtherFile => Some("index: the file is replaced"),
         M::IndexedPrefixUnchecked => Some("index: the prefix is damaged"),
         M::FlipInTwoSteps => Some("flip"),
+        M::NoteBeforeSync | M::NoteLowered => Some("append, note, sync the note"),
         M::NoteOutlivesCut => Some("cut back below what was noted, then append"),
         _ => None,
     }

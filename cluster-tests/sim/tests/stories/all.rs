@@ -96,6 +96,7 @@ pub fn story_for(mutant: Mutant) -> Option<Story> {
         }
         M::FloorNotFetched => losses::an_elected_node_fetches_the_commits_that_it_lacks,
         M::UnknownBoundCounts => losses::no_node_is_elected_while_the_last_commits_are_missing,
+        M::SyncNotNoted => losses::damage_to_the_last_commit_before_a_kill_is_no_torn_end,
         M::RaftLogMadeAnew => losses::a_node_that_has_lost_its_raft_log_does_not_vote,
         M::RaftSendsEarly => losses::a_raft_entry_is_not_acknowledged_before_it_is_durable,
         M::LeadsBeforeTermStored => sole_voter::a_sole_voter_dies_before_its_term_is_stored,

@@ -47,6 +47,28 @@ scenario!(
 );
 
 scenario!(
+    /// Zeros at the end of a file look like an append that never reached the disk.
+    #[seeds(4, may_miss = 0)]
+    fn damage_to_the_last_commit_before_a_kill_is_no_torn_end(setup: &mut Setup) {
+        let cluster = setup.start_voters(3);
+        cluster.commit(6);
+        let [_, slave] = cluster.master_and_slaves();
+        cluster.commit(2);
+        cluster.wait_for_equal_files();
+        cluster.kill(slave);
+        cluster.zero_last_transaction(slave);
+        cluster.bring_back(slave);
+        cluster.wait_until("the slave starts", |cluster| cluster.is_running(slave));
+        cluster.require(
+            cluster.is_recovering(slave),
+            "violated DamageIsNotTorn: a synced transaction is cut off as a torn end",
+        );
+        cluster.commit(2);
+        cluster.wait_for_equal_files();
+    }
+);
+
+scenario!(
     /// The leader, which would notice the loss, is down.
     #[seeds(4, may_miss = 0)]
     fn a_node_that_has_lost_its_raft_log_does_not_vote(setup: &mut Setup) {

@@ -7,6 +7,7 @@ use std::path::Path;
 use cluster_tests::client::{Client, Committed, Loaded, record};
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::damage::{BLOCK, flip, offset_map, tail};
+use packmaster_core::shelf::testing::plain_file;
 
 use crate::support::common::file_len;
 
@@ -229,4 +230,41 @@ fn a_single_node_keeps_its_last_commits_if_a_bit_of_them_flips() {
     let log = cluster.nodes[0].log_text();
     assert!(!log.contains("ends inside") && !log.contains("never reached the disk"), "{log}");
     cluster.finish();
+}
+
+/// A sector of zeros is also what a power failure leaves of commits that were never acknowledged.
+#[test]
+fn a_single_node_does_not_cut_off_commits_behind_a_zeroed_sector_after_a_kill() {
+    let mut cluster = Builder::default().nodes(1).start();
+    let oids = store(&cluster, &[], 1);
+    cluster.kill(0);
+    let (file, backup) = (cluster.nodes[0].file(), cluster.dir().join("backup.durus"));
+    fs::copy(&file, &backup).expect("copy the data file");
+    let sector = data_of(&file, OBJECTS - 1).next_multiple_of(512);
+    let opened = fs::File::options().write(true).open(&file).expect("open the data file");
+    opened.write_all_at(&[0; 512], sector).expect("write zeros");
+    cluster.launch(0);
+    cluster.wait_logged(0, "node is up", 2);
+    let log = cluster.nodes[0].log_text();
+    assert!(log.contains("the file is damaged"), "{log}");
+    cluster.terminate(0);
+    let repair = format!("packmaster shelf repair {} --from {}", file.display(), backup.display());
+    cluster.type_line(&repair).done();
+    cluster.launch(0);
+    wait_for_master(&cluster);
+    has_everything(&cluster, 0, &oids);
+    cluster.finish();
+}
+
+#[test]
+fn an_import_refuses_a_file_with_commits_behind_a_wrong_length() {
+    let dir = tempfile::tempdir().expect("create a directory");
+    let (file, base) = (dir.path().join("shop.durus"), [(0, &b"root"[..], &[][..])]);
+    fs::write(&file, plain_file(&base, &[&base, &base])).expect("write a Durus file");
+    flip(&file, plain_file(&base, &[]).len() as u64 + 3);
+    let mut cluster = Builder::default().nodes(1).import(&file).prepare();
+    cluster.launch(0);
+    assert!(!cluster.wait_ended(0).success());
+    let log = cluster.nodes[0].log_text();
+    assert!(log.contains("another transaction follows") && log.contains("shelf verify"), "{log}");
 }

@@ -186,7 +186,7 @@ impl FilePresenceChecker {
         self.record_recreate_failures(failed, cx);
         update_data_file_unlinked(nameless, cx);
         mark_truncated_blocks(cx);
-        // When appends pause, nothing else records how far the file is synced.
+        // When appends pause, nothing else syncs the record of how far the file is synced.
         local_file::write_sync_marker_if_due(cx);
     }
 }

@@ -181,7 +181,7 @@ fn find_damage_at_file_end(
 ) -> Result<Option<ShelfError>, StartError> {
     let tip = shelf.tip();
     let file = shelf.file();
-    // The note is up to a second behind, so damage after it may be in an acknowledged commit.
+    // After a power failure the note can be a second behind, so damage after it may be in an acknowledged commit.
     if let Some(ShelfError::Corrupt { offset, why, .. }) = &found
         && !others
         && tip.offset >= noted

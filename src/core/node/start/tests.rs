@@ -438,10 +438,9 @@ fn a_damaged_file_that_was_cut_short_has_no_bound() {
     assert_eq!((loss.end, loss.bound), (u64::MAX, None));
 }
 
-/// The last commits before a pause were not noted as synced. If they were lost, it looked as if an append had been
-/// interrupted.
+/// If a commit that is not noted is lost, it looks as if an append had been interrupted.
 #[test]
-fn appends_before_a_pause_are_noted_as_synced() {
+fn each_append_is_noted_as_synced() {
     let (disk, _) = in_use();
     let mut core = on(&disk, true);
     let mut now = NOW;
@@ -458,11 +457,7 @@ fn appends_before_a_pause_are_noted_as_synced() {
     local_file::write_appended(before, bytes, &mut core.cx);
     let out = asked_for(&mut core);
     carry_out(&mut core, NOW, out);
-    assert_eq!(
-        synced::recorded_offset(&*disk, Generation(1)).unwrap(),
-        before,
-        "not with every append"
-    );
+    assert_eq!(synced::recorded_offset(&*disk, Generation(1)).unwrap(), core.cx.file.tip().offset);
     look(&mut core, 600);
     look(&mut core, 600);
     assert_eq!(synced::recorded_offset(&*disk, Generation(1)).unwrap(), core.cx.file.tip().offset);

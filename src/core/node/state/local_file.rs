@@ -291,7 +291,7 @@ pub fn make_file_current(mut shelf: Shelf, durable: Tip, cx: &mut Context) {
     cx.queue_task(DiskTaskPurpose::Flip, DiskTask::Flip { target });
     // The disk does this after the flip and before any append. The sync marker of the old file does not apply to the
     // new one.
-    write_sync_marker_now(cx);
+    tasks::reset_sync_marker(cx);
     cx.file.old_shelves.insert(old.generation(), old);
 }
 

@@ -124,6 +124,7 @@ fn a_batch_of_appends_is_written_in_order_and_a_failure_ends_it() {
         file: file.clone(),
         offset,
         bytes: Bytes::from_static(bytes),
+        note_for: None,
     };
     let create = |name: &str| DiskTask::Create { name: name.into() };
     let tasks = vec![

@@ -570,7 +570,12 @@ impl BaseFetch {
             plan.on_block_verified(sources, from, block);
             // Later reads are checked against exactly these bytes (`storage::checked`). Without an agreed root, the
             // file is verified by its seal before anything else reads it.
-            let work = DiskTask::Append { file: download.file.clone(), offset, bytes: data };
+            let work = DiskTask::Append {
+                file: download.file.clone(),
+                offset,
+                bytes: data,
+                note_for: None,
+            };
             cx.queue_task(DiskTaskPurpose::BaseBlock { fetch_id: self.id, block }, work);
         }
         self.poll(shared, cx)

@@ -272,7 +272,8 @@ fn rechain_on_core(bytes_max: u64, cx: &mut Context) {
     }
     next.last_rechain_time = cx.now;
     let purpose = DiskTaskPurpose::AppendNext { generation: next.generation, tip };
-    let work = DiskTask::Append { file: shelf.file(), offset, bytes: rechained.bytes };
+    let work =
+        DiskTask::Append { file: shelf.file(), offset, bytes: rechained.bytes, note_for: None };
     cx.queue_task(purpose, work);
 }
 

@@ -223,21 +223,21 @@ impl LocalFile {
 pub fn write_appended(mut offset: u64, mut bytes: Bytes, cx: &mut Context) {
     let tip = cx.file.shelf.tip();
     assert_eq!(offset + bytes.len() as u64, tip.offset, "all that was appended is written");
-    let purpose = DiskTaskPurpose::Append { generation: cx.file.shelf.generation(), tip };
+    let generation = cx.file.shelf.generation();
     let file = cx.file.shelf.file();
     let part_bytes = cx.setup.pacing.piece_max;
     while bytes.len() as u64 > part_bytes {
         let part = bytes.split_to(part_bytes as usize);
-        let work = DiskTask::Append { file: file.clone(), offset, bytes: part };
+        let work = DiskTask::Append { file: file.clone(), offset, bytes: part, note_for: None };
         cx.queue_task(DiskTaskPurpose::AppendPart, work);
         offset += part_bytes;
     }
-    cx.queue_task(purpose, DiskTask::Append { file, offset, bytes });
+    let work = DiskTask::Append { file, offset, bytes, note_for: Some(generation) };
+    cx.queue_task(DiskTaskPurpose::Append { generation, tip }, work);
 }
 
-/// Notes how far the file is synced, at most once per `NOTE_SYNCED_MS`. The next start need not write these bytes
-/// again (`storage::synced`). The disk's thread writes the note after the sync that it describes. The first note of
-/// a generation is written at once, since without one the whole file would be written again.
+/// Syncs the record of how far the file is synced, at most once per `NOTE_SYNCED_MS`. Each append notes its end there,
+/// but a power failure may lose those notes (`storage::synced`).
 pub fn write_sync_marker_if_due(cx: &mut Context) {
     let generation = cx.file.shelf.generation();
     let offset = cx.file.durable.offset;
@@ -257,8 +257,16 @@ pub fn write_sync_marker_if_due(cx: &mut Context) {
     }
     cx.file.last_sync_marker =
         Some(LastSyncMarker { generation, synced_offset: offset, written_at: cx.now });
-    let work = DiskTask::NoteSynced { generation, offset };
+    let work = DiskTask::RaiseSynced { generation, offset };
     cx.queue_task(DiskTaskPurpose::Housekeeping, work);
+}
+
+/// Replaces the record of the previous file. Without one, the next start would write the whole file again.
+pub(super) fn reset_sync_marker(cx: &mut Context) {
+    let (generation, offset) = (cx.file.shelf.generation(), cx.file.durable.offset);
+    cx.file.last_sync_marker =
+        Some(LastSyncMarker { generation, synced_offset: offset, written_at: cx.now });
+    cx.queue_task(DiskTaskPurpose::Housekeeping, DiskTask::ResetSynced { generation, offset });
 }
 
 pub fn write_sync_marker_now(cx: &mut Context) {
@@ -316,7 +324,8 @@ mod tests {
         let at = |ms: u64| Now { mono_us: ms * 1000, wall_us: 0 };
         let file = MemDisk::default().create("current").unwrap();
         let mut tasks = PendingDiskTasks::default();
-        let append = DiskTask::Append { file, offset: 0, bytes: vec![0; 4000].into() };
+        let append =
+            DiskTask::Append { file, offset: 0, bytes: vec![0; 4000].into(), note_for: None };
         let task = tasks.register_task(DiskTaskPurpose::Housekeeping, &append, at(0));
         assert_eq!(tasks.oldest_task_overdue_ms(at(3000), 1000), 0);
         assert_eq!(tasks.oldest_task_overdue_ms(at(5000), 1000), 1000);
@@ -332,7 +341,8 @@ mod tests {
     fn one_slow_sync_does_not_make_a_slow_disk() {
         let at = |ms: u64| Now { mono_us: ms * 1000, wall_us: 0 };
         let file = MemDisk::default().create("current").unwrap();
-        let append = DiskTask::Append { file, offset: 0, bytes: vec![0; 10].into() };
+        let append =
+            DiskTask::Append { file, offset: 0, bytes: vec![0; 10].into(), note_for: None };
         let mut tasks = PendingDiskTasks::default();
         let slow = [0, 1000, 2000].map(|ms| {
             for task in [(); 8]

@@ -186,7 +186,7 @@ fn give_up_outdated_file(
             removes it, and restarts"; "generation" => ours.0, "bytes" => shared.offset);
     for task in [
         DiskTask::Rename { from: SPARE_BLANK.into(), to: EMPTIED.into() },
-        DiskTask::NoteSynced { generation: Generation(1), offset: 0 },
+        DiskTask::ResetSynced { generation: Generation(1), offset: 0 },
         DiskTask::Flip { target: EMPTIED.into() },
     ] {
         cx.queue_task(DiskTaskPurpose::Housekeeping, task);
