@@ -19,6 +19,7 @@ use packmaster_proto::control::{LossEvidence, TransactionEnd};
 use super::prepare::PreparedDataDirectory;
 use crate::config::Config;
 use crate::disk::posix::PosixDisk;
+use crate::disk::private::{create_file, sync_dir};
 use crate::enrolment::commits::newest_known;
 use crate::enrolment::findable::directory_mark;
 use crate::enrolment::markers::{self, Marker, MarkerKind};
@@ -138,14 +139,9 @@ pub fn lacks_last_commit_of(copy: &Path, former: &Path) -> bool {
 /// The node only has to remove the empty file, so root may create it, and does so without following a link.
 pub fn accept_loss(directory: &Path) -> anyhow::Result<()> {
     let path = directory.join(lost_end::ACCEPT_AT_START);
-    let created = if path.symlink_metadata().is_ok() {
-        Ok(())
-    } else {
-        fs::File::create_new(&path).map(drop)
-    };
-    created
-        .and_then(|()| fs::File::open(directory)?.sync_all())
-        .with_context(|| format!("create {}", path.display()))
+    let created =
+        if path.symlink_metadata().is_ok() { Ok(()) } else { create_file(&path).map(drop) };
+    created.and_then(|()| sync_dir(directory)).with_context(|| format!("create {}", path.display()))
 }
 
 fn is_single(disk: &dyn Disk) -> bool {

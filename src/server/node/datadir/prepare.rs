@@ -299,6 +299,7 @@ mod tests {
                 "enrolment/home.rs",
                 "enrolment/markers.rs",
                 "enrolment/redeem.rs",
+                "node/datadir/last_commit.rs",
                 "node/datadir/prepare.rs",
                 "node/disk_space.rs",
                 "node/init.rs",
