@@ -18,11 +18,10 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, Result};
-use packmaster_core::storage::task::CURRENT;
 use packmaster_server::config::RawConfig;
 use packmaster_server::disk::posix::{DirLock, PosixDisk};
 use packmaster_server::enrolment::copy;
-use packmaster_server::enrolment::database_mark::DatabaseMark;
+use packmaster_server::enrolment::database_mark::{DatabaseMark, has_data};
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::enrolment::kind::{DirectoryKind, End, Replacement};
 use packmaster_server::enrolment::original;
@@ -39,10 +38,6 @@ fn exit_code_advising_root(command: &str, result: Result<()>) -> ExitCode {
     let code = exit_code_of(command, result);
     packmaster_server::sudo::suggest_root_in_hint();
     code
-}
-
-fn has_database(directory: &Path) -> bool {
-    directory.join(CURRENT).symlink_metadata().is_ok()
 }
 
 /// The directories that do not exist yet, the innermost first.

@@ -25,12 +25,12 @@ mod proxies;
 pub(super) mod space;
 
 pub use copies::DIRECTORY_COPIED_CODE;
+pub use missing_commits::COMMITS_MISSING_CODE;
 use serde::{Deserialize, Serialize};
 
 use self::Severity::{Critical, Info, Warning};
 use self::full::{DISK_FULL_CODE, LARGE_COMMIT_REFUSED_CODE};
 use self::lag::{COMMITS_WAIT_CODE, NODE_UNREADY_CODE};
-use self::missing_commits::COMMITS_MISSING_CODE;
 use super::advice::{Advice, advise_asking_another_node, removals_of_absent_members};
 use super::model::{Claims, Grounds, NEW_DISK_STATE, Status, Verdict};
 use super::view::ClusterView;

@@ -65,6 +65,7 @@ const FILES: &[(&str, InCopy, InRescue)] = &[
     (lost_end::ACCEPT_AT_START, Dropped, Stays),
     ("archive-state", Dropped, Stays),
     ("archive-taken-over", Dropped, Stays),
+    ("last-run", Dropped, Stays),
     ("last-backup", Dropped, Stays),
     ("refused-backup", Dropped, Stays),
     // The configuration and the CA.

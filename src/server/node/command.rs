@@ -408,8 +408,12 @@ fn run_core(
     let _forwarders = lasting.forward_cert_and_stop(certificate, to_core, log)?;
     let tables = start_checksum_saver(prepared.disk.clone(), log.clone()).map_err(no_thread)?;
     drop(starting);
+    let started_us = crate::system::wall_us();
     let exit = serve(parts, &mut recorded_core, inlet, &lasting.runtime)?;
     save_exit_files(&exit, &mut recorded_core, tables, &*prepared.disk, log);
+    if exit.is_durable {
+        archiver::LastRun::write(&*prepared.disk, started_us);
+    }
     // After a failure of the disk, the end of the file may not be on it.
     if exit.is_durable || crate::bound_fs::check(&data).is_err() {
         last_commits.iter().for_each(|mark| mark.write(&prepared));

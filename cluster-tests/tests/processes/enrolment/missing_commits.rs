@@ -63,6 +63,8 @@ fn assert_stopped(hosts: &Hosts, evidence: &str) {
     assert_eq!(status.verdict, Verdict::Unavailable);
     hosts.attempt(0, &set("2972", "'refused'")).expect_err("the commit is taken");
     hosts.refuses(0, "packmaster ctl pack", "missing commits");
+    hosts.refuses(0, "packmaster leave", "missing commits");
+    hosts.refuses(0, "packmaster ctl backup . --keep 1", "--allow-stale");
     assert_eq!(hosts.type_in(0, &get("2972")), "early");
 }
 

@@ -268,6 +268,21 @@ fn the_archive_is_taken_back_from_a_copy_on_another_host() {
 }
 
 #[test]
+fn what_a_copy_archives_just_before_its_idle_original_stops_is_no_loss() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let production = production(&mut hosts);
+    hosts.copy_while_running(0, "site", "staging");
+    // The original does not look at the archive again.
+    hosts.type_in(0, "packmaster ctl config set archive.every 1h --data site/shop.packmaster");
+    let staging = start(&mut hosts, 0, &staging_on_another_host());
+    commit_and_archive(&hosts, "2980", "test");
+    [staging, production].into_iter().for_each(Terminal::stop);
+    let _production = start(&mut hosts, 0, PRODUCTION);
+    wait_for_problem(&hosts, "site", "on the host far, in /");
+    hosts.type_in(0, &set("2972", "'later'"));
+}
+
+#[test]
 fn an_archive_that_fails_for_another_reason_is_not_taken_back() {
     let Some(mut hosts) = Hosts::new() else { return };
     let _production = production(&mut hosts);

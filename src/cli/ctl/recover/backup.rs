@@ -23,7 +23,7 @@ use std::time::Duration;
 use indicatif::HumanBytes;
 use lineage::LineageChecker;
 use name::BackupFreshness;
-use packmaster_core::admin::problems::DIRECTORY_COPIED_CODE;
+use packmaster_core::admin::problems::{COMMITS_MISSING_CODE, DIRECTORY_COPIED_CODE};
 use packmaster_core::admin::render::shell::quoted;
 use packmaster_core::admin::rfc3339;
 use packmaster_core::replica::{
@@ -114,6 +114,7 @@ pub(in crate::ctl) fn run(
 ) -> Result<CtlOutput, Failure> {
     args.state.at.refuse_if_clocks_disagree(client)?;
     refuse_guess_among_other_backups(client, &args.dest, options)?;
+    refuse_if_commits_are_missing(client, args)?;
     let transfer = BackupTransfer::new(client, args.state);
     let answer = write_backup(client, &transfer, args, options.output);
     if args.state.at.requested_moment().is_none() && !args.state.allow_stale {
@@ -125,6 +126,18 @@ pub(in crate::ctl) fn run(
         }
     }
     answer
+}
+
+/// Old data must not become the newest backup, or displace those that have the missing commits.
+fn refuse_if_commits_are_missing(client: &Client, args: &Args) -> Result<(), Failure> {
+    let problems = client.status().map_or_default(|status| status.problems);
+    match problems.iter().find(|problem| problem.code == COMMITS_MISSING_CODE) {
+        Some(problem) if !args.state.allow_stale || args.dest.is_dir() => Err(refused(format!(
+            "{} To save this state anyway, name a file, and add --allow-stale",
+            problem.text
+        ))),
+        _ => Ok(()),
+    }
 }
 
 /// While production is stopped, a job that names no database would reach staging, and make it the newest backup.

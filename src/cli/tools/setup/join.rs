@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, anyhow, ensure};
-use packmaster_core::storage::task::FIRST;
 use packmaster_proto::entry::Token;
 use packmaster_server::config::single::parse_listen_host;
 use packmaster_server::config::{
@@ -28,7 +27,7 @@ use packmaster_server::{errln, outln, proxy};
 use super::addresses::AddressOptions;
 use super::{
     check_addresses, check_service_conflicts, claim_to_start, directories_to_be_created,
-    exit_code_advising_root, exit_code_of, has_database, imported, ports, quoted_path,
+    exit_code_advising_root, exit_code_of, has_data, imported, ports, quoted_path,
     refuse_unusable_directory, remove_unused_new_dirs, service, write_node_config,
 };
 use crate::client::host::{self, Purpose};
@@ -223,9 +222,8 @@ fn set_up_and_start_node(
     );
     refuse_unusable_directory(home)?;
     let is_new = !home.configuration().exists();
-    let has_data = has_database(home.path());
     ensure!(
-        !has_data || home.has_metadata(),
+        !has_data(home.path()) || home.has_metadata(),
         "{} has the data of a node that was configured by hand, or that has lost its tls directory: name a new \
          directory with --data",
         home.path().display()
@@ -253,7 +251,7 @@ fn set_up_and_start_node(
         _ => home.read_node()?,
     };
     ensure!(
-        has_data || raw.join.is_some() || home.path().join(FIRST).exists(),
+        has_data(home.path()) || raw.join.is_some(),
         "{} has no database, and its node knows no other members to get one from. Put the files back, or restore a \
          backup as guides/backup.md describes",
         home.path().display()

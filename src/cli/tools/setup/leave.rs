@@ -13,6 +13,7 @@ use indicatif::HumanBytes;
 use packmaster_core::admin::model::NodeStatus;
 use packmaster_core::admin::model::words::NodeRole;
 use packmaster_core::datadir::rescue::known_state;
+use packmaster_core::storage::lost_end;
 use packmaster_core::storage::task::CURRENT;
 use packmaster_core::storage::view::FilePrefix;
 use packmaster_proto::admin::RemoveMember;
@@ -25,6 +26,7 @@ use packmaster_server::enrolment::kind::{DirectoryKind, End, Standing};
 use packmaster_server::enrolment::markers::MarkerKind;
 use packmaster_server::enrolment::records::Records;
 use packmaster_server::enrolment::{copy, mount_mark, original};
+use packmaster_server::node::datadir::last_commit::lacks_last_commit_of;
 use packmaster_server::system::{parent, user_name, with_suffix};
 use packmaster_server::{errln, outln};
 
@@ -67,6 +69,13 @@ pub fn run(args: &Args) -> ExitCode {
 fn dissolve_cluster_and_export(args: &Args) -> Result<()> {
     let home = host::find_directory(args.data.as_deref(), Purpose::Node)?;
     refuse_unless_database(&home)?;
+    let lost = lost_end::read(&PosixDisk::read_only(home.path()))?.unwrap_or_default();
+    let is_complete =
+        lost.evidence.is_empty() && !lacks_last_commit_of(home.path(), &home.real_path());
+    ensure!(
+        is_complete,
+        "this node is missing commits that it once had: start it, and see `packmaster status`"
+    );
     let raw = home.read_node()?;
     let usual = || home.path().with_file_name(format!("{}-stock.durus", raw.cluster));
     let file = args.file.clone().unwrap_or_else(usual);

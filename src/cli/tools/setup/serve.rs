@@ -31,9 +31,8 @@ use super::addresses::AddressOptions;
 use super::restore::{ServeRestoreArgs, UnfinishedRestore};
 use super::{
     check_addresses, check_service_conflicts, claim_to_start, create_and_lock_directory,
-    directories_to_be_created, exit_code_advising_root, exit_code_of, has_database, imported,
-    ports, quoted_path, refuse_unusable_directory, remove_unused_new_dirs, service, stop,
-    write_node_config,
+    directories_to_be_created, exit_code_advising_root, exit_code_of, imported, ports, quoted_path,
+    refuse_unusable_directory, remove_unused_new_dirs, service, stop, write_node_config,
 };
 use crate::client::units;
 use crate::tools::shelf::{past, serve, verify};
@@ -136,7 +135,7 @@ fn service_directory(single: &SingleNodeArgs, file: &Path) -> Option<PathBuf> {
     let raw = single::build_raw_config(single).ok().filter(|raw| !raw.data.exists())?;
     let name = own_unit_name(&raw.cluster, &raw.node);
     let packaged = service::packaged_directory(Role::Node, &name, is_of_file)?;
-    let unmounted = service::unmounted_directory(&name).filter(|_| !has_database(&packaged));
+    let unmounted = service::unmounted_directory(&name).filter(|_| !has_data(&packaged));
     Some(unmounted.map_or(packaged, |home| home.path().to_owned()))
 }
 
@@ -168,7 +167,7 @@ fn set_up_and_start_node(mut args: Args, file: &Path) -> Result<()> {
     }
     imported::refuse_node_data_file(file, &home, args.has_data_option)?;
     ensure!(!file.is_dir(), "{} is a directory: name a Durus file", file.display());
-    if home.configuration().exists() || has_database(home.path()) {
+    if home.configuration().exists() || has_data(home.path()) {
         args.restore.refuse_for_existing_node(home.path(), file)?;
     }
     let real_file = &original::resolve(file);
@@ -298,13 +297,12 @@ fn listen_for_former_members(args: &Args, home: &EnrolmentDirectory) -> Result<(
 
 /// Refuses a second database with the name and the port of a service, as `serve` in a wrong directory would create it.
 fn refuse_duplicate_of_service(new: &Config, home: &EnrolmentDirectory) -> Result<()> {
-    let port = |address: &DurusAddress| match address {
-        DurusAddress::Tcp(address) => host_and_port(address).map(|(_, port)| port),
-        _ => None,
+    let port_or_path = |address: &DurusAddress| {
+        let address = address.to_string();
+        host_and_port(&address).map_or(address.clone(), |(_, port)| port.to_string())
     };
     let is_used_by_new = |theirs: &DurusAddress| {
-        let mut addresses = new.listen.durus.iter();
-        addresses.any(|ours| ours == theirs || port(ours).is_some() && port(ours) == port(theirs))
+        new.listen.durus.iter().any(|ours| port_or_path(ours) == port_or_path(theirs))
     };
     for unit in units::installed().into_iter().filter(|unit| !unit.node_dir.is_same(home)) {
         let Some(other) = unit.node_dir.read_node().ok().and_then(|raw| raw.check().ok()) else {

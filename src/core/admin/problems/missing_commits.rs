@@ -7,7 +7,7 @@ use super::{Facts, Finding};
 use crate::admin::model::Status;
 use crate::next_step::{NextStep, ctl, quoted, run};
 
-pub(super) const COMMITS_MISSING_CODE: &str = "commits_missing";
+pub const COMMITS_MISSING_CODE: &str = "commits_missing";
 
 impl Status {
     /// Whether commits are missing because the only node has a file of an earlier generation, which it cannot serve.

@@ -5,6 +5,7 @@
 
 mod chase;
 mod copies;
+mod last_run;
 mod listing;
 mod mount;
 mod pruning;
@@ -35,7 +36,7 @@ use slog::{Logger, info, warn};
 use tokio::runtime::Handle;
 
 use self::chase::ArchiveChase;
-use self::copies::CopyGuard;
+pub(in crate::node) use self::last_run::LastRun;
 use self::listing::{Lister, Listing};
 use self::mount::MountCheck;
 use self::pruning::PruneState;
@@ -77,7 +78,9 @@ const OLD_FILE_SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
 pub(in crate::node) struct OwnNode {
     directory: PathBuf,
     place: WriterPlace,
-    copy_guard: CopyGuard,
+    /// The directory of `serve` or `join`.
+    home: Option<EnrolmentDirectory>,
+    last_run: LastRun,
 }
 
 impl OwnNode {
@@ -85,8 +88,13 @@ impl OwnNode {
         OwnNode {
             directory: config.data.clone(),
             place: WriterPlace::on_this_host(&config.data, Some(&config.me().name)),
-            copy_guard: CopyGuard::new(EnrolmentDirectory::from_node_config(config)),
+            home: EnrolmentDirectory::from_node_config(config),
+            last_run: LastRun::read(&config.data),
         }
+    }
+
+    fn check_may_use_archive(&self) -> anyhow::Result<()> {
+        self.home.iter().try_for_each(copies::refuse_copy)
     }
 }
 
@@ -209,7 +217,7 @@ fn follow_orders_from_core(core: &CoreClient, node: &OwnNode, log: &Logger) {
             term.hurry_if_disk_low();
         }
         believed_time.update(time, Instant::now());
-        if orders.url.is_empty() || node.copy_guard.check_may_use_archive().is_ok() {
+        if orders.url.is_empty() || node.check_may_use_archive().is_ok() {
             mount.start_check_if_due(&orders, known.as_ref());
         }
         if let Some(Err(error)) = known.as_ref().map(|known| on_disk.save_if_due(known)) {
@@ -361,7 +369,7 @@ impl ArchiverAssignment {
         while self.sleep_until_upload_due(due) {
             let began = Instant::now();
             let opened = match &mut uploads {
-                _ if let Err(why) = self.node.copy_guard.check_may_use_archive() => {
+                _ if let Err(why) = self.node.check_may_use_archive() => {
                     *lock(&self.proof) = None;
                     Err(why)
                 }
@@ -549,9 +557,8 @@ impl ArchiveUploader {
                 if let Some(folder) = &self.writer.diverged_folder =>
             {
                 // If the archive has had this node's history in this term, a copy of the node has written the rest.
-                if let Some(end) =
-                    self.writer.foreign_end.take().filter(|_| self.archived_end.is_none())
-                {
+                let end = self.writer.foreign_end.take().filter(|_| self.archived_end.is_none());
+                if let Some(end) = end.filter(|end| !term.node.last_run.contains(end.time_us)) {
                     let (epoch, seq, time_us) = (end.epoch, end.seq, end.time_us);
                     *lock(&term.foreign_end) =
                         Some(TransactionEnd { epoch, seq, time_us, ..Default::default() });

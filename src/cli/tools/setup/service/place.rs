@@ -14,7 +14,7 @@ use rustix::process::geteuid;
 use sha1::{Digest, Sha1};
 
 use crate::client::units::{self, DROP_IN, SYSTEM_UNITS, SystemdUnit};
-use crate::tools::setup::has_database;
+use crate::tools::setup::has_data;
 
 /// How many nodes with the same name, in clusters of the same name, get a directory without `--data`.
 const SAME_NAME_MAX: u32 = 100;
@@ -84,7 +84,7 @@ pub(in crate::tools::setup) fn packaged_directory(
     let home = |name: &str| EnrolmentDirectory::new(&Path::new("/var/lib").join(name)).ok();
     let is_unused = |home: &EnrolmentDirectory| {
         !home.has_metadata()
-            && !has_database(home.path())
+            && !has_data(home.path())
             && SystemdUnit::find_for_directory(home).is_none()
     };
     // The packaged unit changes the owner of its directory, so no other unit may use that.

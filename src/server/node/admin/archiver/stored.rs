@@ -13,7 +13,7 @@ use crate::bound_fs;
 use crate::disk::private::{create_file, sync_dir};
 use crate::system::parent;
 
-const REPORT_FILE_NAME: &str = "archive-state";
+pub(super) const REPORT_FILE_NAME: &str = "archive-state";
 const PROGRESS_SAVE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The file in the data directory that holds the newest report about the archive.
