@@ -130,7 +130,7 @@ class Site:
 
     def settled_status(self):
         code, printed = shell(self.host, 'packmaster status')
-        if re.search('no node could be reached', printed):
+        if re.search('no node could be reached|was replaced by its copy', printed):
             # A node that has joined in a terminal leaves no trace outside of its directory.
             code, printed = shell(self.host, f'cd {NEW}; packmaster status')
         if not advice_in(printed) and 'Healthy' not in printed:

@@ -213,7 +213,7 @@ def unfit_hosts_are_refused(site):
 
 def wrong_directory_creates_nothing(site):
     refusal = fails(site.db1, 'sudo packmaster serve --file shop.durus --port 2972 --service')
-    assert 'a service of this host has a database shop' in refusal
+    assert 'this host has a database shop' in refusal
     succeeds(site.db1, 'test ! -e shop.packmaster')
 
 

@@ -22,6 +22,7 @@ use packmaster_server::enrolment::markers::original_behind_link;
 use packmaster_server::enrolment::records::Records;
 use packmaster_server::runtime::systemd::StatusKind::{self, CannotStart, Running};
 use packmaster_server::system::is_same_file;
+use packmaster_server::system::quoted_path;
 
 pub(crate) use self::certain::{addresses_without_guess, is_guessed, refuse_other_database_here};
 use self::choice::Choice::{DefaultPorts, Found, Nothing, Several};
@@ -75,7 +76,7 @@ pub(crate) fn cluster_addresses(named: &[PathBuf]) -> Result<Vec<String>> {
 
 fn data_or_node_option(node: &Entry) -> Option<String> {
     match &node.home {
-        Some(home) => Some(format!("--data {}", quoted(&home.path().to_string_lossy()))),
+        Some(home) => Some(format!("--data {}", quoted_path(home.path()))),
         None => Some(format!("--node {}", quoted(node.socket.as_ref()?))),
     }
 }
@@ -143,7 +144,7 @@ pub(crate) fn describe(entry: &Entry) -> String {
         return copy::copied_marker_notice(original);
     }
     let Some(home) = &entry.home else { return "a process runs in an unknown directory".into() };
-    let (title, path) = (printable(&home.title()), quoted(&home.path().to_string_lossy()));
+    let (title, path) = (printable(&home.title()), quoted_path(home.path()));
     let unit = SystemdUnit::find_for_directory(home);
     let is_running = entry.socket.is_some() || process::find_pid_using(home).is_some();
     if let Some(warning) = last_copy_warning(home) {
@@ -224,7 +225,7 @@ fn last_copy_warning(home: &EnrolmentDirectory) -> Option<String> {
 }
 
 pub(crate) fn start_command(home: &EnrolmentDirectory) -> String {
-    let path = quoted(&home.path().to_string_lossy());
+    let path = quoted_path(home.path());
     match SystemdUnit::find_for_directory(home).or_else(|| SystemdUnit::left_by(home)) {
         Some(unit) if unit.is_written_for(home) => unit.systemctl_command_line("start"),
         Some(unit) => unit.service_command_line(&path),

@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use packmaster_core::admin::render::shell::quoted;
 use packmaster_core::admin::status::authority::CONFIG_FILE_NAME;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::enrolment::kind::DirectoryKind;
 use packmaster_server::enrolment::records::Records;
 use packmaster_server::sudo;
+use packmaster_server::system::quoted_path;
 use packmaster_server::system::{Account, follow_links, user_name};
 use rustix::process::geteuid;
 
@@ -137,7 +137,7 @@ impl SystemdUnit {
     }
 
     pub fn removal_command(&self) -> String {
-        let directory = quoted(&self.node_dir.path().to_string_lossy());
+        let directory = quoted_path(self.node_dir.path());
         self.service_command_line(&format!("--remove {directory}"))
     }
 

@@ -20,7 +20,7 @@ pub use self::replaced::{
     lock_without_writing, mark_as_mounted_over, mark_as_replaced, record_move,
 };
 use super::home::EnrolmentDirectory;
-use super::kind::DirectoryKind;
+use super::kind::{DirectoryKind, Standing};
 use super::records::Records;
 use super::{Result, refuse};
 use crate::disk::posix::{DirLock, PosixDisk};
@@ -77,17 +77,18 @@ pub fn answer_commands(home: &EnrolmentDirectory, original: &EnrolmentDirectory)
 /// The original of a copy that has begun to run without an answer, as releases before 0.10.0 allowed. Such a copy has
 /// no archive and no proxies while that original exists.
 pub fn original_of_running(home: &EnrolmentDirectory) -> Option<EnrolmentDirectory> {
-    Records::read(home).originals().into_iter().rfind(|place| match DirectoryKind::of(place) {
-        DirectoryKind::Unmounted(_) | DirectoryKind::CannotTell(_) => true,
-        DirectoryKind::Enrolled(_) => {
-            let stems_from_copy = Records::read(place).former_place.is_some();
-            place.is_copy_of(home) && !place.is_same(home) && !stems_from_copy
-        }
-        DirectoryKind::Vacant
-        | DirectoryKind::ByHand
-        | DirectoryKind::CertificateOnly
-        | DirectoryKind::Ended(_) => false,
-    })
+    Records::read(home).originals().into_iter().filter(|place| !place.is_same(home)).rfind(
+        |place| match DirectoryKind::of(place) {
+            DirectoryKind::Unmounted(_) | DirectoryKind::CannotTell(_) => true,
+            DirectoryKind::Enrolled(standing) => {
+                standing != Standing::Displaced && place.is_copy_of(home)
+            }
+            DirectoryKind::Vacant
+            | DirectoryKind::ByHand
+            | DirectoryKind::CertificateOnly
+            | DirectoryKind::Ended(_) => false,
+        },
+    )
 }
 
 /// Refuses a copy that was made with `cp -l`.

@@ -15,7 +15,7 @@ use packmaster_core::storage::Disk;
 use packmaster_core::storage::task::{CURRENT, FIRST};
 use rustix::fs::{Access, access};
 
-use super::home::EnrolmentDirectory;
+use super::home::{EnrolmentDirectory, EnrolmentMetadata};
 use super::markers::{self, FILE_KEY, Marker, MarkerKind, NoPlaceForMarker, database_markers_in};
 use super::original::{self, ImportedFileStamp};
 use crate::config::HostSystemFiles;
@@ -30,14 +30,18 @@ pub struct DatabaseMark {
     data: PathBuf,
     file: Option<ImportedFileStamp>,
     configuration: Option<PathBuf>,
-    /// The directories of these three, before and after links are followed.
+    /// The file's path through a link to a directory. A deployment may switch that link to a place without markers.
+    linked_file: Option<PathBuf>,
+    /// The directories of all these, before and after links are followed.
     places: BTreeSet<PathBuf>,
 }
 
 impl DatabaseMark {
     pub fn new(data: &Path, file: Option<&Path>, configuration: Option<&Path>) -> DatabaseMark {
         let configuration = configuration.filter(|path| path.is_file());
-        let named = [Some(data), file, configuration].into_iter().flatten();
+        let linked_file = file.and_then(original::path_through_link);
+        let link = linked_file.as_deref().and_then(original::link_above);
+        let named = [Some(data), file, configuration, link].into_iter().flatten();
         let places = named.flat_map(|path| {
             [follow_links(parent(path)), parent(&original::resolve(path)).to_owned()]
         });
@@ -49,13 +53,17 @@ impl DatabaseMark {
             file: file.map(original::resolve).map(stamp),
             configuration: configuration.map(follow_links),
             places: places.collect(),
+            linked_file: linked_file.clone(),
         }
     }
 
     /// None unless `serve` has set the directory up.
     pub fn of_served(home: &EnrolmentDirectory) -> Option<DatabaseMark> {
-        let stamp = home.metadata().ok()?.original?;
-        let mark = DatabaseMark::new(home.path(), Some(&stamp.path), None);
+        let EnrolmentMetadata { original: stamp, linked_file, .. } = home.metadata().ok()?;
+        let stamp = stamp?;
+        let linked = linked_file.filter(|path| original::resolve(path) == stamp.path);
+        let mark =
+            DatabaseMark::new(home.path(), Some(linked.as_ref().unwrap_or(&stamp.path)), None);
         Some(DatabaseMark {
             file: Some(ImportedFileStamp { path: original::resolve(&stamp.path), ..stamp }),
             ..mark
@@ -71,6 +79,14 @@ impl DatabaseMark {
             self.is_own(marker) || self.is_of_file(marker) || is_of_configuration(marker)
         })
         .collect()
+    }
+
+    /// Those that keep a new database out. Whoever names the data file of a node that was set aside means to import it.
+    pub fn obstacles(&self) -> Vec<Marker> {
+        let is_data_file = self.file.as_ref().is_some_and(|file| file.path.ends_with(CURRENT));
+        let is_imported =
+            |marker: &Marker| marker.file().is_some_and(|file| file.ends_with(CURRENT));
+        self.found().into_iter().filter(|marker| !is_data_file || is_imported(marker)).collect()
     }
 
     pub fn is_own(&self, marker: &Marker) -> bool {
@@ -118,19 +134,24 @@ impl DatabaseMark {
         }
         let version = self.file_outside().and_then(version_line);
         let kind = if version.is_some() { MarkerKind::Imported } else { MarkerKind::Created };
-        let mut text = [MARKER_TEXT.into(), markers::data_line(&self.data)].concat();
-        text.extend(self.file.iter().flat_map(|file| markers::line(FILE_KEY, &file.path)));
-        text.extend(version.iter().flat_map(|line| line.bytes().chain(*b"\n")));
         let own =
             Vec::from_iter(self.found().into_iter().filter(|marker| marker.data == self.data));
-        let write = |neighbour: &PathBuf| {
+        let write = |neighbour: &Path, file: Option<&PathBuf>| {
+            let mut text = [MARKER_TEXT.into(), markers::data_line(&self.data)].concat();
+            text.extend(file.iter().flat_map(|file| markers::line(FILE_KEY, file)));
+            text.extend(version.iter().flat_map(|line| line.bytes().chain(*b"\n")));
             let path = kind.path_beside(neighbour, &self.data);
             let give_to_owner = |_: &()| {
                 _ = self.data.metadata().and_then(|it| lchown(&path, Some(it.uid()), None))
             };
-            own.iter().any(|marker| marker.neighbour == *neighbour)
+            own.iter().any(|marker| marker.neighbour == neighbour)
                 || markers::write(&path, &text).inspect(give_to_owner).is_ok()
         };
+        if let Some(link) = self.linked_file.as_deref().and_then(original::link_above) {
+            write(link, self.linked_file.as_ref());
+        }
+        let write =
+            |neighbour: &PathBuf| write(neighbour, self.file.as_ref().map(|file| &file.path));
         let is_written =
             self.file_outside().map(|file| &file.path).into_iter().chain([&self.data]).any(write);
         let is_written = self.configuration.iter().any(write) || is_written;

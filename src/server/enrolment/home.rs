@@ -20,7 +20,6 @@ use packmaster_core::storage::{reserve, whole};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::kind::End;
 use super::original::ImportedFileStamp;
 use super::records::{self, Records};
 use super::{EnrolmentError, Result, refuse};
@@ -58,6 +57,9 @@ pub struct EnrolmentMetadata {
     /// True for a node that `serve` has created, until its first invitation.
     pub is_private: bool,
     pub original: Option<ImportedFileStamp>,
+    /// The value of `--file`, if that leads through a link to a directory.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub linked_file: Option<PathBuf>,
     /// The path of `original` is known to have had no database since the import.
     pub is_file_retired: bool,
     /// No option has named the port for clients, so `serve` keeps it without `--port`.
@@ -162,14 +164,6 @@ impl EnrolmentDirectory {
 
     pub(crate) fn mark_removed(&self) -> Result<()> {
         replace_file(&records::removal_path(self), records::REMOVED_TEXT, 0o644)
-    }
-
-    /// The copy that has replaced this directory.
-    pub fn replacement(&self) -> Option<EnrolmentDirectory> {
-        match Records::read(self).removal? {
-            End::Replaced(replacement) => Some(replacement.copy),
-            End::Left | End::Removed => None,
-        }
     }
 
     /// A message that this node was removed from its cluster, with what to do. None if there is no such marker file.

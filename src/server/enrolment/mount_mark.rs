@@ -5,10 +5,9 @@
 
 use std::path::{Path, PathBuf};
 
-use packmaster_core::admin::render::shell::quoted;
-
 use super::markers::{self, Marker, MarkerKind, NoPlaceForMarker};
 use crate::config::HostSystemFiles;
+use crate::system::quoted_path;
 use crate::system::{follow_links, parent};
 
 const MARKER_TEXT: &str = "A node has its data directory on the disk of this mount point, and no node starts \
@@ -25,7 +24,7 @@ pub struct MissingDisk {
 
 impl MissingDisk {
     pub fn notice(&self, data: &Path) -> String {
-        let [data, point] = [data, &self.mount_point].map(|path| quoted(&path.to_string_lossy()));
+        let [data, point] = [data, &self.mount_point].map(|path| quoted_path(path));
         match &self.marker {
             None => format!(
                 "{data} is on {point}, which is in /etc/fstab but not mounted: mount {point}"
@@ -33,7 +32,7 @@ impl MissingDisk {
             Some(marker) => format!(
                 "the disk of {data} is not mounted, so no node starts there: mount that disk on {point}. Only if the \
                  disk is lost, or if you have moved its files back to this path: rm {}",
-                quoted(&marker.to_string_lossy())
+                quoted_path(marker)
             ),
         }
     }

@@ -19,7 +19,8 @@ use super::{Result, copy, refuse};
 use crate::bound_fs;
 use crate::disk::private::sync_dir;
 use crate::system::{
-    LINKS_MAX, follow_links, free_path_beside, is_same_file, parent, quoted_path, with_suffix,
+    LINKS_MAX, follow_links, free_path_beside, is_same_file, normalise_path, parent, quoted_path,
+    with_suffix,
 };
 
 const RETIRED_SUFFIX: &str = ".before-packmaster";
@@ -76,6 +77,20 @@ pub fn resolve(file: &Path) -> PathBuf {
         }
     }
     path
+}
+
+/// The absolute path of the file as the shell names it, if that has a [`link_above`].
+pub fn path_through_link(file: &Path) -> Option<PathBuf> {
+    let here =
+        std::env::var_os("PWD").map(PathBuf::from).filter(|path| is_same_file(path, ".".as_ref()));
+    normalise_path(&here.unwrap_or_default().join(file))
+        .ok()
+        .filter(|path| link_above(path).is_some())
+}
+
+/// The innermost link among the directories of a path. Those in the root directory belong to the system.
+pub(super) fn link_above(path: &Path) -> Option<&Path> {
+    path.ancestors().skip(1).find(|above| above.is_symlink() && above.components().count() > 2)
 }
 
 /// The names that the files at this path get, one for each import.
@@ -169,24 +184,25 @@ fn replace_by_link(file: &Path, target: &Path) -> io::Result<()> {
     if file.read_link().is_ok_and(|present| present == target) {
         return Ok(());
     }
-    let held = file.exists().then(|| open_unused_database(file)).transpose()?;
+    let _lock = file.exists().then(|| open_unused_database(file)).transpose()?;
     let link = with_suffix(file, ".new-link");
     let _ = fs::remove_file(&link);
     symlink(target, &link)?;
-    let renamed = held
-        .iter()
-        .try_for_each(|_| give_retired_name(file))
+    let is_database = ImportedFileStamp::of(file).is_some();
+    let renamed = if is_database { give_retired_name(file) } else { Ok(()) }
         .and_then(|()| fs::rename(&link, file));
     let _ = fs::remove_file(&link);
     renamed.and_then(|()| sync_dir(parent(file)))
 }
 
-/// The lock keeps stock Durus out. Root takes the path from a service's directory, so it renames only a database.
+/// The lock keeps stock Durus out. Root takes the path from a service's directory, so it replaces only a database, or an
+/// empty file.
 fn open_unused_database(path: &Path) -> io::Result<File> {
-    let (mut file, mut head) = (File::open(path)?, [0; 8]);
+    let (file, mut head) = (File::open(path)?, Vec::new());
     file.try_lock_shared().map_err(|_| io::Error::other("a program has it open"))?;
-    file.read_exact(&mut head)?;
-    if &head == b"SHELF-1\n" { Ok(file) } else { Err(io::Error::other("it is no Durus file")) }
+    (&file).take(8).read_to_end(&mut head)?;
+    let is_database = file.metadata()?.is_file() && (head.is_empty() || head == b"SHELF-1\n");
+    if is_database { Ok(file) } else { Err(io::Error::other("it is no Durus file")) }
 }
 
 /// After a hard link, the path is never empty. Some file systems have none.

@@ -5,7 +5,6 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use data_encoding::HEXLOWER;
-use packmaster_core::admin::render::shell::quoted;
 use packmaster_core::datadir::rescue::known_state;
 use packmaster_proto::entry::request::Kind;
 use packmaster_proto::entry::{Redeem, Reply, Token};
@@ -19,6 +18,7 @@ use crate::disk::posix::PosixDisk;
 use crate::errln;
 use crate::security::issuing::{CertificateFields, TrustBundle, ensure_key_pair, replace_file};
 use crate::security::{PemFilePaths, Role, entry};
+use crate::system::quoted_path;
 
 /// How long to wait for a node that does not answer, as when all containers start at once.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -85,7 +85,7 @@ pub fn redeem_for_address(home: &EnrolmentDirectory, token: &Token, peer: String
 /// Refuses a token if the home belongs to another cluster, to another kind of owner, or to another node.
 fn check_directory_fits_token(home: &EnrolmentDirectory, token: &Token) -> Result<()> {
     home.check_access()?;
-    let path = quoted(&home.path().to_string_lossy());
+    let path = quoted_path(home.path());
     let Ok(CertificateFields { identity, .. }) = CertificateFields::read(&home.files().cert) else {
         return Ok(());
     };

@@ -48,7 +48,11 @@ const PUT_BACK: &str = "rm -r $d && mv $d.snapshot $d";
 
 /// The proxy caches a commit that is then lost, and a client has begun a commit on it. The proxy returns after
 /// `meanwhile`.
-fn put_back_under_a_proxy(mut cluster: Cluster, meanwhile: impl Fn(&mut Cluster)) {
+fn put_back_under_a_proxy(
+    mut cluster: Cluster,
+    stops_commits: bool,
+    meanwhile: impl Fn(&mut Cluster),
+) {
     let proxy = Proxy::start(&cluster, &[]);
     let mut client = fill(proxy.address);
     restart_all(&mut cluster, SNAPSHOT);
@@ -68,6 +72,12 @@ fn put_back_under_a_proxy(mut cluster: Cluster, meanwhile: impl Fn(&mut Cluster)
     assert!(answer.is_err(), "the commit is answered with {answer:?}");
     assert!(client.is_closed_soon());
 
+    if stops_commits {
+        cluster.wait_for("the loss", |it| {
+            it.ctl(&["status"]).stdout.contains("commits_missing").then_some(())
+        });
+        cluster.ctl(&["accept-loss"]).done();
+    }
     proxy.followed(&cluster);
     let mut later = connect(proxy.address);
     assert_eq!(later.load(1).unwrap(), holds(1, b"old"));
@@ -87,17 +97,17 @@ fn a_proxy_notices_that_an_idle_cluster_was_put_back() {
     // After an election, `fill` may get other oids. The restarts get the usual limit, since they may wait that long.
     let mut cluster = Cluster::start();
     cluster.set("timing.silence_ms=500");
-    put_back_under_a_proxy(cluster, |_| ());
+    put_back_under_a_proxy(cluster, false, |_| ());
 }
 
 #[test]
 fn a_proxy_notices_that_a_node_was_put_back_and_has_grown_past_it() {
-    put_back_under_a_proxy(Builder::default().nodes(1).start(), grow);
+    put_back_under_a_proxy(Builder::default().nodes(1).start(), true, grow);
 }
 
 #[test]
 fn a_proxy_commits_nothing_on_a_position_that_packs_have_made_unprovable() {
-    put_back_under_a_proxy(Builder::default().nodes(1).start(), |cluster| {
+    put_back_under_a_proxy(Builder::default().nodes(1).start(), false, |cluster| {
         grow(cluster);
         (0..2).for_each(|_| _ = cluster.ctl(&["pack", "--wait"]).done());
         restart_all(cluster, "true");
@@ -251,7 +261,7 @@ fn a_proxy_that_reaches_only_another_cluster_says_so_everywhere() {
     let proxy = Proxy::start(&cluster, &["--set", "name=web1"]);
     let mut client = fill(proxy.address);
     let misnamed = Proxy::launch(&cluster, Command::new(packmaster()), &["--set", "cluster=other"]);
-    restart_all(&mut cluster, "mv $d $d.own");
+    restart_all(&mut cluster, "mv $d $d.own; find $(dirname $d) -name '*.created-*' -delete");
     assert!(client.is_closed_soon());
     for proxy in [&proxy, &misnamed] {
         wait_until(&cluster, "its status", || proxy.status()["other_cluster"] == true);

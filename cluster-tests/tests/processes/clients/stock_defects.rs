@@ -366,13 +366,17 @@ fn d8_a_truncated_or_flipped_file_is_noticed_and_repaired() {
     assert_ne!(torn["then"], "fine", "stock Durus opens the file again: {torn}");
     assert_eq!(run("flipped")["greeting"], "hellp", "stock Durus has noticed a flipped bit");
 
-    // A node without peers logs the truncation, keeps the piece of the last transaction, and continues. This works more
-    // than once.
+    // A node without peers logs the truncation, keeps the piece of the last transaction, and continues once the loss
+    // is accepted. This works more than once.
     let mut cluster = one_node();
     fill(&mut client(&cluster), 50);
     goes_on(&mut client(&cluster));
     for _ in 0..2 {
         damage(&mut cluster, 0, |bytes| bytes.truncate(bytes.len() - 3));
+        said(&cluster, 0, "takes NO commits");
+        cluster.wait_for("the acceptance", |it| {
+            (it.ctl(&["accept-loss"]).code == Some(0)).then_some(())
+        });
         cluster.wait_healthy();
         said(&cluster, 0, "ends inside its last transaction: cut there, the piece is kept");
         goes_on(&mut client(&cluster));

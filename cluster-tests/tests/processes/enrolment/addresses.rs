@@ -131,11 +131,11 @@ fn a_copy_that_has_run_beside_its_member_does_not_take_its_place() {
     hosts.type_in(2, &format!("cp -a site-n3.packmaster '{}'", hosts.path(APP, "").display()));
     let third = hosts.start(2, "packmaster join");
     let before = hosts.wait_healthy(0, 3).nodes[2].addresses.peer.clone();
-    // Another host does not see the original's directory.
+    // On another host, the copy has the path of its original.
     let join = format!("packmaster join --advertise {}", hosts.net.address(APP));
     let _copy = hosts.start(
         APP,
-        &format!("unshare --mount sh -ec 'mount -t tmpfs none ../host?2; exec {join}'"),
+        &format!("unshare --mount sh -ec 'mount --bind . ../host?2; cd ../host?2; exec {join}'"),
     );
     let wait_for_announcements = |hosts: &Hosts, more| {
         let count = |node: &super::hosts::Terminal| {

@@ -24,7 +24,9 @@ fn every_tool_fails_on_the_old_path_and_the_original_keeps_its_bytes() {
         hosts.attempt(0, line).expect_err(line);
     }
     assert_eq!(hosts.type_in(0, "readlink site.durus"), "moved-to-packmaster/see-site.packmaster");
-    hosts.type_in(0, "cmp saved site.durus.before-packmaster");
+    hosts.type_in(0, "rm site.durus; touch site.durus");
+    start(&mut hosts, 0, SERVE).stop();
+    hosts.type_in(0, "test -L site.durus; cmp saved site.durus.before-packmaster");
     hosts.refuses(0, "packmaster serve --file site.durus.before-packmaster", "To serve it: ");
 
     for (file, value) in
@@ -146,5 +148,28 @@ fn a_deployment_switches_and_deletes_its_links_under_a_running_node() {
         let _node = start(&mut hosts, 0, &line);
         assert_eq!(hosts.type_in(0, &get("2972")), "order");
         hosts.refuses(0, "cp current/site.durus copy", "No such file");
+    }
+}
+
+#[test]
+fn neither_a_new_release_nor_a_wrong_directory_gets_an_empty_database() {
+    for line in [
+        "packmaster serve --file current/site.durus",
+        "sh -c 'cd current; exec packmaster serve --file site.durus'",
+    ] {
+        let Some(mut hosts) = Hosts::new() else { return };
+        hosts.type_in(0, "mkdir -p releases/{1/logs,2}; ln -s releases/1 current");
+        let node = start(&mut hosts, 0, line);
+        hosts.type_in(0, &set("2972", "'order'"));
+        node.stop();
+        hosts.refuses(
+            0,
+            &format!("cd releases/1/logs; {SERVE}"),
+            "has a database site on that port",
+        );
+        hosts.type_in(0, "ln -sfn releases/2 current");
+        let printed = hosts.refuses(0, line, "releases/1/site.packmaster");
+        let _node = start(&mut hosts, 0, after(&printed, "To serve it: "));
+        assert_eq!(hosts.type_in(0, &get("2972")), "order");
     }
 }

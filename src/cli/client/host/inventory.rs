@@ -137,7 +137,6 @@ pub(crate) fn inventory(named: &[PathBuf]) -> Vec<Entry> {
     let far = if is_service_by_hand { Distance::Host } else { Distance::Unused };
     PACKAGED.iter().for_each(|path| add_if_ours(&mut all, path.as_ref(), far));
     note_copies(&mut all);
-    follow_replacements(&mut all);
     for entry in &mut all {
         if here
             .as_ref()
@@ -218,17 +217,6 @@ fn note_copies(all: &mut Vec<Entry>) {
             all[index].standing = Standing::Copy;
             entry_of(all, original, Distance::Host);
         }
-    }
-}
-
-/// A place that leads to a replaced original means the database that has moved away from there.
-fn follow_replacements(all: &mut Vec<Entry>) {
-    let replacement_of = |entry: &Entry| {
-        let own = entry.home.as_ref().filter(|_| entry.state == State::Ended)?;
-        own.replacement().filter(|copy| copy.is_copy_of(own)).map(|copy| (copy, entry.distance))
-    };
-    for (copy, distance) in Vec::from_iter(all.iter().filter_map(replacement_of)) {
-        entry_of(all, copy, distance);
     }
 }
 

@@ -16,6 +16,7 @@ use packmaster_server::enrolment::copy;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::enrolment::kind::DirectoryKind;
 use packmaster_server::enrolment::records::{Answer, Records};
+use packmaster_server::system::quoted_path;
 
 use crate::client::host::{self, Purpose};
 use crate::client::{Client, Failure, refused};
@@ -98,7 +99,7 @@ pub(in crate::ctl) fn run(
 }
 
 fn shown(home: &EnrolmentDirectory) -> String {
-    quoted(&home.path().to_string_lossy())
+    quoted_path(home.path())
 }
 
 /// The node goes on with the work after the deadline.

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use packmaster_core::admin::render::shell::{printable, quoted};
+use packmaster_core::admin::render::shell::printable;
 use packmaster_core::storage::task::CURRENT;
 use packmaster_server::enrolment::database_mark::DatabaseMark;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
@@ -17,7 +17,7 @@ const AFTER_LEAVE: &str = "Replicate the file that `packmaster leave` has writte
 /// Says that `file` is no longer the database, and where that is.
 pub(super) fn obsolete_notice(file: &Path) -> Option<String> {
     let notice = of_ended_node(file).or_else(|| of_imported_file(file))?;
-    Some(printable(&format!("{} {notice}", quoted(&file.to_string_lossy()))))
+    Some(printable(&format!("{} {notice}", quoted_path(file))))
 }
 
 fn of_ended_node(file: &Path) -> Option<String> {
@@ -35,7 +35,7 @@ fn of_ended_node(file: &Path) -> Option<String> {
     let real = file.canonicalize().ok()?;
     Some(format!(
         "is no longer the database: {why}. To copy the old file on purpose, use -s {}",
-        quoted(&real.to_string_lossy())
+        quoted_path(&real)
     ))
 }
 

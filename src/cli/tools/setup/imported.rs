@@ -28,7 +28,7 @@ pub(super) fn refuse_if_marked(
     let mark = DatabaseMark::new(home.path(), Some(file), None);
     let is_database = ImportedFileStamp::of(file).is_some();
     let mut obstacles = Vec::new();
-    for marker in mark.found() {
+    for marker in mark.obstacles() {
         let other = EnrolmentDirectory::new(&marker.data)?;
         other.check_access()?;
         let is_beside = second_port.is_some_and(|port| {
@@ -58,7 +58,8 @@ fn has_left(marker: &Marker) -> bool {
 }
 
 /// Refuses if the members of a cluster still look for a node on this peer port. Takes a few seconds otherwise.
-pub(super) fn listen_for_old_members(port: u16, home: &EnrolmentDirectory) -> Result<()> {
+pub(super) fn listen_for_old_members(peer: &str, home: &EnrolmentDirectory) -> Result<()> {
+    let Some((_, port)) = packmaster_server::config::host_and_port(peer) else { return Ok(()) };
     let caller = former_members::listen(port).context("cannot listen for former members")?;
     let Some(caller) = caller else { return Ok(()) };
     bail!(

@@ -110,6 +110,9 @@ fn dissolve_cluster_and_export(args: &Args) -> Result<()> {
     // The stock server will run as the user who ran it before, or else as the node's user.
     let imported = imported.and_then(|original| original.metadata());
     let has_stock_owner = imported.is_some();
+    imported
+        .iter()
+        .try_for_each(|original| std::fs::set_permissions(&new, original.permissions()))?;
     let owner = imported.map_or_else(|| home.path().metadata(), Ok)?;
     if rustix::process::geteuid().is_root() {
         std::os::unix::fs::chown(&new, Some(owner.uid()), Some(owner.gid()))?;

@@ -1,14 +1,14 @@
 //! Keeps a new node or proxy off the port of a stopped one, whose applications would then commit to the wrong database.
 
-use anyhow::{Result, bail};
-use packmaster_server::config::{DurusAddress, RawProxy, host_and_port};
+use anyhow::{Result, bail, ensure};
+use packmaster_server::config::{Config, DurusAddress, RawProxy, host_and_port};
 use packmaster_server::enrolment::copy;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::enrolment::kind::{DirectoryKind, Standing};
 use packmaster_server::enrolment::markers::database_markers_in;
 use packmaster_server::system::{parent, quoted_path};
 
-use crate::client::units;
+use crate::client::{host, units};
 
 /// The ports on which the node or proxy of this directory serves clients.
 pub(super) fn client_ports(home: &EnrolmentDirectory) -> Vec<u16> {
@@ -61,4 +61,43 @@ pub(super) fn taken_beside(home: &EnrolmentDirectory) -> Result<Vec<u16>> {
         }
     }
     Ok(taken)
+}
+
+/// Refuses a database with the name and the port of a service, or an empty one with those of a database in a directory
+/// above it, as `serve` in a wrong directory would create it.
+pub(super) fn refuse_duplicate(new: &Config, home: &EnrolmentDirectory) -> Result<()> {
+    let ports = |config: &Config| {
+        let addresses = config.listen.durus.iter().map(ToString::to_string);
+        Vec::from_iter(
+            addresses.map(|it| host_and_port(&it).map_or(it.clone(), |(_, port)| port.to_string())),
+        )
+    };
+    let above = home
+        .path()
+        .ancestors()
+        .skip(1)
+        .filter(|_| new.import.is_none())
+        .flat_map(database_markers_in);
+    let marked = above.flat_map(|marker| EnrolmentDirectory::new(&marker.data));
+    for other in units::installed()
+        .into_iter()
+        .map(|unit| unit.node_dir)
+        .chain(marked)
+        .filter(|it| !it.is_same(home))
+    {
+        let Some(config) = other.read_node().ok().and_then(|raw| raw.check().ok()) else {
+            continue;
+        };
+        ensure!(
+            config.cluster != new.cluster
+                || !ports(&config).iter().any(|port| ports(new).contains(port)),
+            "no new database is created in {}, because this host has a database {} on that port, in {}. To start it: \
+             {}\nFor a second database, choose another port with --port.",
+            home.path().display(),
+            new.cluster,
+            other.path().display(),
+            host::start_command(&other)
+        );
+    }
+    Ok(())
 }

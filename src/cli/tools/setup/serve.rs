@@ -11,9 +11,7 @@ use packmaster_core::datadir::rescue::known_state;
 use packmaster_core::parse;
 use packmaster_core::storage::task::CURRENT;
 use packmaster_server::config::single::{self, SingleNodeArgs};
-use packmaster_server::config::{
-    Config, DURUS_PORT, DurusAddress, OneOrMore, RawConfig, host_and_port,
-};
+use packmaster_server::config::{Config, DURUS_PORT, OneOrMore, RawConfig, host_and_port};
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::enrolment::database_mark::{DatabaseMark, has_data};
 use packmaster_server::enrolment::home::EnrolmentDirectory;
@@ -23,9 +21,9 @@ use packmaster_server::enrolment::{address, issuer};
 use packmaster_server::node::admin::archiver::TAKEOVER_MARKER_FILE;
 use packmaster_server::node::datadir::prepare::check_import;
 use packmaster_server::node::init::import_database_file;
+use packmaster_server::outln;
 use packmaster_server::runtime::systemd::own_unit_name;
 use packmaster_server::security::Role;
-use packmaster_server::{errln, outln};
 
 use super::addresses::AddressOptions;
 use super::restore::{ServeRestoreArgs, UnfinishedRestore};
@@ -34,7 +32,6 @@ use super::{
     directories_to_be_created, exit_code_advising_root, exit_code_of, imported, ports, quoted_path,
     refuse_unusable_directory, remove_unused_new_dirs, service, stop, write_node_config,
 };
-use crate::client::units;
 use crate::tools::shelf::{past, serve, verify};
 use crate::tools::split_dir_and_name;
 
@@ -187,7 +184,9 @@ fn set_up_and_start_node(mut args: Args, file: &Path) -> Result<()> {
     }
     // A node that still has the certificate of a member can check the others itself.
     if creates && (saved.is_none() || home.metadata()?.is_private) {
-        listen_for_former_members(&args, &home)?;
+        let mut chosen = config_of_options(&args)?;
+        choose_peer_and_http_ports(&args.single, &mut chosen, &home, false);
+        imported::listen_for_old_members(&chosen.member[0].peer, &home)?;
     }
     let unfinished = is_restore.then(|| UnfinishedRestore::begin(real_file, &home)).transpose()?;
     let settings = args.restore.restore_into_file(real_file)?;
@@ -285,40 +284,7 @@ fn check_may_create_database(args: &Args, file: &Path, home: &EnrolmentDirectory
         config.import.iter().try_for_each(|file| check_file_format(file))?;
     }
     check_service_conflicts(home, args.service)?;
-    refuse_duplicate_of_service(&config, home)
-}
-
-fn listen_for_former_members(args: &Args, home: &EnrolmentDirectory) -> Result<()> {
-    let mut chosen = single::build_raw_config(&args.single)?;
-    choose_peer_and_http_ports(&args.single, &mut chosen, home, false);
-    let peer = chosen.member.first().and_then(|member| host_and_port(&member.peer));
-    peer.map_or(Ok(()), |(_, port)| imported::listen_for_old_members(port, home))
-}
-
-/// Refuses a second database with the name and the port of a service, as `serve` in a wrong directory would create it.
-fn refuse_duplicate_of_service(new: &Config, home: &EnrolmentDirectory) -> Result<()> {
-    let port_or_path = |address: &DurusAddress| {
-        let address = address.to_string();
-        host_and_port(&address).map_or(address.clone(), |(_, port)| port.to_string())
-    };
-    let is_used_by_new = |theirs: &DurusAddress| {
-        new.listen.durus.iter().any(|ours| port_or_path(ours) == port_or_path(theirs))
-    };
-    for unit in units::installed().into_iter().filter(|unit| !unit.node_dir.is_same(home)) {
-        let Some(other) = unit.node_dir.read_node().ok().and_then(|raw| raw.check().ok()) else {
-            continue;
-        };
-        ensure!(
-            other.cluster != new.cluster || !other.listen.durus.iter().any(is_used_by_new),
-            "no new database is created in {}, because a service of this host has a database {} on that port, in {}. \
-             To see it: {}\nFor a second database, choose another port with --port.",
-            home.path().display(),
-            new.cluster,
-            unit.node_dir.path().display(),
-            unit.systemctl_command_line("status")
-        );
-    }
-    Ok(())
+    ports::refuse_duplicate(&config, home)
 }
 
 /// Writes the node's certificate and configuration, after all checks of the options. Returns whether the node's next
@@ -365,7 +331,8 @@ fn write_config_and_certs(
             }
             _ => (note.original, note.is_file_retired) = (Some(present), false),
         }
-        note.has_chosen_port = !args.has_port_option && args.single.port.is_some();
+        note.linked_file = args.single.file.as_deref().and_then(original::path_through_link);
+        note.has_chosen_port |= !args.has_port_option && args.single.port.is_some();
         note.pack_bytes = args.gcbytes;
         note.is_private &= args.advertise.is_none();
         note.settings.extend(settings.iter().cloned());
@@ -496,27 +463,14 @@ fn serve_read_only(single: &SingleNodeArgs, file: &Path) -> Result<()> {
     // After an import, the file itself is stale.
     let home = EnrolmentDirectory::new(&single::build_raw_config(single)?.data)?;
     let current = home.path().join(CURRENT);
-    let is_database = match DirectoryKind::of(&home) {
-        DirectoryKind::Unmounted(disk) => bail!(disk.notice(home.path())),
-        DirectoryKind::Ended(end @ (End::Removed | End::Replaced(_))) => {
-            errln!("warning: {}", end.notice(&home));
-            current.exists()
-        }
-        DirectoryKind::Ended(End::Left) => false,
-        DirectoryKind::CannotTell(_)
-        | DirectoryKind::Vacant
-        | DirectoryKind::ByHand
-        | DirectoryKind::CertificateOnly
-        | DirectoryKind::Enrolled(_) => current.exists(),
-    };
-    let file = if is_database {
-        &current
-    } else {
-        if original::path_before_retirement(file).is_none() {
-            imported::refuse_if_marked(file, &home, None)?;
-        }
-        file
-    };
+    let has_left = matches!(DirectoryKind::of(&home), DirectoryKind::Ended(End::Left));
+    let file = if current.exists() && !has_left { &current } else { file };
+    if !has_left {
+        refuse_unusable_directory(&home)?;
+    }
+    if file != current && original::path_before_retirement(file).is_none() {
+        imported::refuse_if_marked(file, &home, None)?;
+    }
     let address = address::format_host_port(&single.host, single.port());
     let listener = std::net::TcpListener::bind(&address)
         .with_context(|| format!("cannot listen on {address}"))?;

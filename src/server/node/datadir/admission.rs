@@ -54,7 +54,7 @@ impl StartPlace {
         };
         // `serve` and `cluster init` have decided on a database beside those of other directories.
         let init_command = init_command.filter(|_| self.configuration_by_hand.is_some());
-        let mut markers = mark.found();
+        let mut markers = mark.obstacles();
         markers.retain(|marker| init_command.is_some() || mark.is_own(marker));
         let way_to = |_: &_| {
             format!(

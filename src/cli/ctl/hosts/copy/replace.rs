@@ -172,19 +172,10 @@ pub(super) fn check<'a>(
     }
     let evidence = has_all_commits(home, original);
     let anyway = command_line_with_flag("--accept-loss");
-    let may_have_own_commits = || {
-        let has_run = home.has_metadata() && Records::read(home).former_place.is_none();
-        has_run && !matches!(has_all_commits(original, home), Evidence::Yes)
-    };
     match &evidence {
-        Evidence::No if !accepts_loss && may_have_own_commits() => bail!(
-            "the original in {from} has commits that {path} lacks, so nothing is replaced. The copy has run too, and \
-             may have commits that the original lacks: do not copy one over the other. To keep the original's commits, \
-             copy it into a new directory. Only to give them up, and keep those of the copy: {anyway}"
-        ),
         Evidence::No if !accepts_loss => bail!(
-            "the original in {from} has commits that {path} lacks, so nothing is replaced. Make a new copy while the \
-             original is stopped. Only to give those commits up: {anyway}"
+            "the original in {from} has commits that {path} lacks, so nothing is replaced. Copy the stopped \
+             original into a new directory. Only to give those commits up: {anyway}"
         ),
         Evidence::Unknown(why) if !accepts_loss => bail!(
             "the original in {from} may have commits that {path} lacks, so nothing is replaced: {why}. Only to give up \
