@@ -2,7 +2,8 @@
 //!
 //! A node is bound to the directory that it has locked (`disk::bound`). Each path below that directory is replaced by
 //! a [`BoundPath`], which leads through a descriptor. All other paths stay as they are, and so do all paths in a
-//! process that is no node. Code that a node runs must use this module in place of `std::fs` to change a file.
+//! process that is no node. Code that a node runs must use this module, or `disk::durable`,
+//! in place of `std::fs` to change a file.
 
 use std::ops::Deref;
 use std::os::fd::OwnedFd;
@@ -51,14 +52,6 @@ pub(crate) fn path_for_use(path: &Path) -> io::Result<BoundPath> {
 /// Fails if `path` is in a bound directory that is not at its path. What is read there is then not the node's own.
 pub(crate) fn check(path: &Path) -> io::Result<()> {
     find_above(path).map_or(Ok(()), |(binding, _)| binding.check())
-}
-
-pub(crate) fn write(path: &Path, content: impl AsRef<[u8]>) -> io::Result<()> {
-    fs::write(path_for_change(path)?, content)
-}
-
-pub(crate) fn rename(from: &Path, to: &Path) -> io::Result<()> {
-    fs::rename(path_for_change(from)?, path_for_change(to)?)
 }
 
 pub(crate) fn remove_file(path: &Path) -> io::Result<()> {

@@ -2,6 +2,7 @@
 
 pub(crate) mod bound;
 pub mod destination;
+pub mod durable;
 pub mod free_space;
 mod hash_behind;
 pub mod last;

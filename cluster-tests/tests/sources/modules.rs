@@ -50,12 +50,18 @@ fn is_cfg_test(attribute: &Attribute) -> bool {
 }
 
 impl Module {
-    /// What the module names through `crate` or `super`, in the form of `Module::path`.
-    pub fn used_paths(&self) -> Vec<PathBuf> {
+    /// Each path as it is written, with `/` for `::`.
+    pub fn written_paths(&self) -> Vec<PathBuf> {
         let mut written = WrittenPaths(Vec::new());
         self.items.iter().for_each(|item| written.visit_item(item));
-        written.0.retain(|path| path.starts_with("crate") || path.starts_with("super"));
-        written.0.iter().map(|path| self.resolve(path)).collect()
+        written.0
+    }
+
+    /// What the module names through `crate` or `super`, in the form of `Module::path`.
+    pub fn used_paths(&self) -> Vec<PathBuf> {
+        let mut written = self.written_paths();
+        written.retain(|path| path.starts_with("crate") || path.starts_with("super"));
+        written.iter().map(|path| self.resolve(path)).collect()
     }
 
     /// Replaces `crate`, `super` and `self` in a path. `crate` is taken for a folder directly below `src`.

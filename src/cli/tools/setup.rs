@@ -19,6 +19,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use packmaster_server::config::RawConfig;
+use packmaster_server::disk::durable;
 use packmaster_server::disk::posix::{DirLock, PosixDisk};
 use packmaster_server::enrolment::copy;
 use packmaster_server::enrolment::database_mark::{DatabaseMark, has_data};
@@ -70,9 +71,9 @@ fn check_addresses(home: &EnrolmentDirectory, raw: &RawConfig, as_service: bool)
 
 /// Creates the directory, and locks it against nodes and other commands. `exec` releases the lock.
 fn create_and_lock_directory(home: &EnrolmentDirectory) -> Result<DirLock> {
-    packmaster_server::node::datadir::prepare::create_private_dir(home.path()).with_context(
-        || format!("cannot create {}: name another directory with --data", home.path().display()),
-    )?;
+    durable::create_dir(home.path(), 0o700).with_context(|| {
+        format!("cannot create {}: name another directory with --data", home.path().display())
+    })?;
     Ok(PosixDisk::new(home.path()).private().lock()?)
 }
 

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::Duration;
 
-use crate::disk::private::{create_dir, create_file, sync_dir};
+use crate::disk::durable;
+use crate::disk::private::{create_dir, file_mode_in, sync_dir};
 use crate::system::{lock, parent};
 use bytes::Bytes;
 use packmaster_core::replica::SourceError;
@@ -40,14 +41,7 @@ impl DirectoryStore {
             }
         }
         let part = folder.join(format!(".{:016x}{UNFINISHED_SUFFIX}", fastrand::u64(..)));
-        let mut file = create_file(&part)?;
-        let synced = file.write_all(bytes).and_then(|()| file.sync_all());
-        let written = synced.and_then(|()| fs::rename(&part, folder.join(name)));
-        if written.is_err() {
-            // The first error is the one to report.
-            let _ = fs::remove_file(&part);
-        }
-        written.and_then(|()| sync_dir(folder))
+        durable::write_via(&part, &folder.join(name), bytes, file_mode_in(folder))
     }
 }
 

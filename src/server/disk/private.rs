@@ -26,11 +26,14 @@ pub fn create_file(path: &Path) -> io::Result<File> {
     Ok(file)
 }
 
-/// Gives a file the mode of a new one in this directory.
+/// The mode of a new file in this directory.
+pub(crate) fn file_mode_in(dir: &Path) -> u32 {
+    if has_setgid_bit(dir) { 0o640 } else { 0o600 }
+}
+
 pub(super) fn set_private_mode(file: &File, dir: &Path) {
-    let mode = if has_setgid_bit(dir) { 0o640 } else { 0o600 };
     // Some shares have no modes, and refuse this.
-    let _ = file.set_permissions(Permissions::from_mode(mode));
+    let _ = file.set_permissions(Permissions::from_mode(file_mode_in(dir)));
 }
 
 /// Gives `new` the mode, group and owner of the file that it is about to replace, as far as this user may.

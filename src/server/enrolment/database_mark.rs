@@ -5,7 +5,6 @@
 //! removal of these markers lets it start over: an option would stay in the start script.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 
@@ -19,6 +18,7 @@ use super::home::{EnrolmentDirectory, EnrolmentMetadata};
 use super::markers::{self, FILE_KEY, Marker, MarkerKind, NoPlaceForMarker, database_markers_in};
 use super::original::{self, ImportedFileStamp};
 use crate::config::HostSystemFiles;
+use crate::disk::durable;
 use crate::disk::posix::PosixDisk;
 use crate::system::{follow_links, free_path_beside, parent, quoted_path};
 
@@ -145,7 +145,7 @@ impl DatabaseMark {
                 _ = self.data.metadata().and_then(|it| lchown(&path, Some(it.uid()), None))
             };
             own.iter().any(|marker| marker.neighbour == neighbour)
-                || markers::write(&path, &text).inspect(give_to_owner).is_ok()
+                || durable::write(&path, &text, markers::MODE).inspect(give_to_owner).is_ok()
         };
         if let Some(link) = self.linked_file.as_deref().and_then(original::link_above) {
             write(link, self.linked_file.as_ref());
@@ -164,7 +164,7 @@ impl DatabaseMark {
         for marker in
             self.found().iter().filter(|marker| self.is_own(marker) && is_outdated(marker))
         {
-            let _ = fs::remove_file(&marker.path);
+            let _ = durable::remove_file(&marker.path);
         }
     }
 

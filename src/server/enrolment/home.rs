@@ -25,9 +25,10 @@ use super::records::{self, Records};
 use super::{EnrolmentError, Result, refuse};
 use crate::bound_fs;
 use crate::config::{Config, RawConfig, RawTls, Tls, file};
+use crate::disk::durable;
 use crate::disk::posix::PosixDisk;
-use crate::security::issuing::{self, CertificateFields, TrustBundle};
-use crate::security::{Identity, PemFilePaths, Role, SecurityError};
+use crate::security::issuing::{CertificateFields, TrustBundle};
+use crate::security::{Identity, PemFilePaths, Role};
 use crate::sudo;
 use crate::system::{follow_links, is_same_file, normalise_path, with_suffix};
 
@@ -290,17 +291,12 @@ pub(super) fn write_json(path: &Path, value: &impl Serialize) -> Result<()> {
 
 /// Replaces a file of a home atomically. On a full disk, a node's reserve provides the space.
 pub(super) fn replace_file(path: &Path, text: &str, mode: u32) -> Result<()> {
-    let replaced = issuing::replace_file(path, text, mode);
-    if let Err(SecurityError::Write { path: unfinished, source }) = &replaced
-        && matches!(source.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
-        && unfinished != path
-    {
-        let _ = bound_fs::remove_file(unfinished);
-        if replace_using_reserve(path, text, mode).is_some() {
-            return Ok(());
-        }
-    }
-    Ok(replaced?)
+    let Err(error) = durable::write(path, text, mode) else { return Ok(()) };
+    let is_full = matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded);
+    is_full
+        .then(|| replace_using_reserve(path, text, mode))
+        .flatten()
+        .ok_or_else(|| file_error(path, error))
 }
 
 fn replace_using_reserve(path: &Path, text: &str, mode: u32) -> Option<()> {

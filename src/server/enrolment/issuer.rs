@@ -23,7 +23,7 @@ use super::renewal::CERT_REFRESH_INTERVAL;
 use super::token::{self, SECRET_BYTES, certified_role, role_name};
 use super::{EnrolmentError, Result, refuse};
 use crate::bound_fs;
-use crate::disk::private::sync_dir;
+use crate::disk::durable;
 use crate::security::issuing::{CertificateFields, TrustBundle, check_name, ensure_key_pair};
 use crate::security::{Authority, Role, SecurityError};
 use crate::system::{wall_us, with_suffix};
@@ -78,7 +78,7 @@ fn create_new_ca(home: &EnrolmentDirectory, cluster: &str, earlier_s: u64) -> Re
 fn move_old_ca_aside(home: &EnrolmentDirectory) -> Result<()> {
     let directory = home.authority();
     let aside = with_suffix(&directory, &format!(".replaced-{}", wall_us()));
-    match bound_fs::rename(&directory, &aside) {
+    match durable::rename(&directory, &aside) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(file_error(&directory, error)),
         _ => Ok(()),
     }
@@ -170,9 +170,8 @@ impl Issuer {
         let trusted = TrustBundle::read(&self.directory.tls())?;
         Authority::create_from_key(&self.incoming_ca_dir(), trusted, key)?;
         move_old_ca_aside(&self.directory)?;
-        let renamed = bound_fs::rename(&self.incoming_ca_dir(), &directory)
-            .and_then(|()| sync_dir(&bound_fs::path_for_use(self.directory.path())?));
-        renamed.map_err(|source| file_error(&directory, source))
+        durable::rename(&self.incoming_ca_dir(), &directory)
+            .map_err(|source| file_error(&directory, source))
     }
 
     /// The directory into which a received CA key is written, before it gets its final name.

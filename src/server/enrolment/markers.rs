@@ -6,15 +6,13 @@
 use std::ffi::OsStr;
 use std::fs;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use packmaster_core::storage::{DiskError, whole};
-
 use super::home::EnrolmentDirectory;
-use crate::disk::posix::PosixDisk;
 use crate::system::{is_same_file, normalise_path, parent, with_suffix};
 
+/// Every user can read a marker, since root writes it for a service.
+pub(crate) const MODE: u32 = 0o644;
 const HASH_HEX_DIGITS: usize = 8;
 const DATA_KEY: &str = "data: ";
 pub(super) const FILE_KEY: &str = "import: ";
@@ -128,15 +126,6 @@ pub(crate) fn line(key: &str, path: &Path) -> Vec<u8> {
 
 pub(crate) fn data_line(data: &Path) -> Vec<u8> {
     line(DATA_KEY, data)
-}
-
-/// Writes a marker that every user can read, since root writes it for a service. Creates no directory.
-pub(crate) fn write(path: &Path, text: &[u8]) -> Result<(), DiskError> {
-    let name = path.file_name().unwrap_or_default().to_string_lossy();
-    whole::write(&PosixDisk::new(parent(path)).for_copies(), &name, text)?;
-    // Some shares have no modes.
-    let _ = fs::set_permissions(path, PermissionsExt::from_mode(0o644));
-    Ok(())
 }
 
 /// No place outside the data directory can take a marker.

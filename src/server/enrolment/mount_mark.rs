@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use super::markers::{self, Marker, MarkerKind, NoPlaceForMarker};
 use crate::config::HostSystemFiles;
+use crate::disk::durable;
 use crate::system::quoted_path;
 use crate::system::{follow_links, parent};
 
@@ -81,13 +82,13 @@ pub fn mark_disk(
     let text = text.concat();
     let is_written =
         paths.iter().any(|path| std::fs::read(path).is_ok_and(|present| present == text))
-            || paths.iter().any(|path| markers::write(path, &text).is_ok());
+            || paths.iter().any(|path| durable::write(path, &text, markers::MODE).is_ok());
     if is_written { Ok(()) } else { Err(NoPlaceForMarker(data.to_owned())) }
 }
 
 /// For a directory whose database has ended. A marker that cannot be removed only makes a later start ask.
 pub fn remove_marker(data: &Path) {
     for path in marker_paths(data, None) {
-        let _ = std::fs::remove_file(path);
+        let _ = durable::remove_file(&path);
     }
 }

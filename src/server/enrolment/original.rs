@@ -200,6 +200,8 @@ fn replace_by_link(file: &Path, target: &Path) -> io::Result<()> {
 fn open_unused_database(path: &Path) -> io::Result<File> {
     let (file, mut head) = (File::open(path)?, Vec::new());
     file.try_lock_shared().map_err(|_| io::Error::other("a program has it open"))?;
+    // Stock Durus does not sync its commits.
+    file.sync_all()?;
     (&file).take(8).read_to_end(&mut head)?;
     let is_database = file.metadata()?.is_file() && (head.is_empty() || head == b"SHELF-1\n");
     if is_database { Ok(file) } else { Err(io::Error::other("it is no Durus file")) }

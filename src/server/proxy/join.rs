@@ -7,6 +7,7 @@ use packmaster_proto::entry::{Role, Token};
 use toml::{Table, Value};
 
 use crate::config::{DURUS_PORT, DurusAddress, PEER_PORT, RawProxy, file, split_list};
+use crate::disk::durable;
 use crate::enrolment::address::{LOOPBACK, PROXY_PORTS, first_free_port, format_host_port};
 use crate::enrolment::home::EnrolmentDirectory;
 use crate::enrolment::kind::DirectoryKind;
@@ -44,6 +45,10 @@ pub fn join(
 pub(super) fn check_may_start(home: &EnrolmentDirectory) -> Result<(), EnrolmentError> {
     root::refuse_in_directory_of_user(home.path()).or_else(|why| refuse(why.to_string()))?;
     DirectoryKind::of(home).refuse_if_unusable(home)?;
+    // A directory that was moved to another disk may be only in memory.
+    if home.has_metadata() {
+        durable::sync_tree(home.path()).or_else(|why| refuse(why.to_string()))?;
+    }
     copy::settle(home)
 }
 

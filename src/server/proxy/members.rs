@@ -5,9 +5,9 @@
 //! another cluster. The voters name their cluster, so they are used with any list.
 
 use std::collections::HashMap;
-use std::fs::{self, File};
-use std::io::{self, ErrorKind, Read, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::fs::File;
+use std::io::{self, ErrorKind, Read};
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,6 +23,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use super::dial::Dialer;
 use crate::archive::DirectoryBinding;
 use crate::config::{DurusAddress, ProxyConfig};
+use crate::disk::durable;
 use crate::node::clients::proxy_link::ProxyLinks;
 use crate::system::{parent, with_suffix};
 
@@ -128,8 +129,8 @@ impl MembersFile {
 
     fn read_and_parse(&self) -> io::Result<MembersJson> {
         // In a directory such as /tmp, another user could direct the proxy to other nodes, or block it with a pipe.
-        let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits() as i32;
-        let file = File::options().read(true).custom_flags(flags).open(&self.path)?;
+        let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NOFOLLOW | OFlags::NONBLOCK;
+        let file = File::from(rustix::fs::open(&self.path, flags, rustix::fs::Mode::empty())?);
         if file.metadata()?.uid() != rustix::process::geteuid().as_raw() {
             return Err(io::Error::other("it belongs to another user"));
         }
@@ -177,13 +178,7 @@ impl MembersFile {
             return Err(io::Error::other(why));
         }
         let new = with_suffix(&self.path, &format!(".{}.new", std::process::id()));
-        // A reload keeps the process id, and may have interrupted an earlier write. Any other error shows below.
-        let _ = fs::remove_file(&new);
-        let mut file = File::options().write(true).create_new(true).mode(0o600).open(&new)?;
-        file.write_all(&serde_json::to_vec(stored)?)?;
-        file.sync_all()?;
-        fs::rename(new, &self.path)?;
-        File::open(self.path.with_file_name("."))?.sync_all()
+        durable::write_via(&new, &self.path, &serde_json::to_vec(stored)?, 0o600)
     }
 }
 

@@ -1,12 +1,9 @@
 //! A small certificate authority (CA) for one cluster: a directory with its certificate and key, and one subdirectory
 //! for each member and administrator. Such a subdirectory is self-contained, and is copied to the host of its owner.
 
-use crate::bound_fs::{self, BoundPath};
-use crate::root::give_to_owner;
-use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::ErrorKind::{InvalidInput, NotFound, Unsupported};
-use std::io::Write;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use crate::disk::durable;
+use std::fs::{self};
+use std::io::ErrorKind::NotFound;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -70,8 +67,8 @@ impl Authority {
             let why = "a CA already exists: use it, or choose another --dir";
             return Err(SecurityError::invalid(directory, why));
         }
-        write_new_file(&directory.join("ca.key"), &key.serialize_pem(), 0o600)?;
-        write_new_file(&directory.join("ca.pem"), &certificate.pem(), 0o644)
+        replace_file(&directory.join("ca.key"), &key.serialize_pem(), 0o600)?;
+        replace_file(&directory.join("ca.pem"), &certificate.pem(), 0o644)
     }
 
     pub fn open(directory: &Path) -> Result<Authority> {
@@ -155,7 +152,7 @@ impl Authority {
         // The certificate is recorded first, so that every certificate that exists can be revoked.
         let issued = self.directory.join(ISSUED_CERTS_FILE);
         let pem = certificate.pem();
-        write_and_sync(OpenOptions::new().append(true).create(true).mode(0o644), &issued, &pem)?;
+        durable::append(&issued, pem.as_bytes(), 0o644).map_err(write_error(&issued))?;
         let files = owner_pem_paths(&self.directory, role, name);
         let directory = self.directory.join(owner_directory_name(role, name));
         create_private_directory(&directory)?;
@@ -208,45 +205,13 @@ fn host_alt_name(text: &str) -> Result<SanType> {
 }
 
 pub(super) fn create_private_directory(path: &Path) -> Result<()> {
-    let place = path_for_change(path)?;
-    let made = DirBuilder::new().recursive(true).mode(0o700).create(&place);
-    give_to_owner(&place);
-    made.map_err(|source| SecurityError::Write { path: path.to_owned(), source })
+    durable::create_dir(path, 0o700).map_err(write_error(path))
 }
 
-fn path_for_change(path: &Path) -> Result<BoundPath> {
-    bound_fs::path_for_change(path)
-        .map_err(|source| SecurityError::Write { path: path.to_owned(), source })
-}
-
-fn write_new_file(path: &Path, text: &str, mode: u32) -> Result<()> {
-    write_and_sync(OpenOptions::new().write(true).create_new(true).mode(mode), path, text)
-}
-
-fn write_and_sync(options: &OpenOptions, path: &Path, text: &str) -> Result<()> {
-    let place = path_for_change(path)?;
-    let written = options.open(&place).and_then(|mut file: File| {
-        give_to_owner(&place);
-        file.write_all(text.as_bytes())?;
-        file.sync_all()
-    });
-    written.map_err(|source| SecurityError::Write { path: path.to_owned(), source })
+fn write_error(path: &Path) -> impl FnOnce(std::io::Error) -> SecurityError {
+    |source| SecurityError::Write { path: path.to_owned(), source }
 }
 
 pub(crate) fn replace_file(path: &Path, text: &str, mode: u32) -> Result<()> {
-    let new = path.with_extension("new");
-    // An earlier attempt may have left the temporary file behind.
-    let _ = bound_fs::remove_file(&new);
-    write_new_file(&new, text, mode)?;
-    let renamed =
-        bound_fs::rename(&new, path).and_then(|()| sync_parent(&bound_fs::path_for_use(path)?));
-    renamed.map_err(|source| SecurityError::Write { path: path.to_owned(), source })
-}
-
-fn sync_parent(path: &Path) -> std::io::Result<()> {
-    match File::open(crate::system::parent(path))?.sync_all() {
-        // Some network file systems cannot sync a directory.
-        Err(error) if matches!(error.kind(), InvalidInput | Unsupported) => Ok(()),
-        synced => synced,
-    }
+    durable::write(path, text, mode).map_err(write_error(path))
 }

@@ -147,9 +147,9 @@ fn a_start_completes_a_new_database_that_was_interrupted() {
     let Some(mut hosts) = Hosts::new() else { return };
     production(&mut hosts).stop();
     // The command fails at this file, when the data file has its new name and the old CA is gone.
-    hosts.type_in(0, "cp -a site staging; mkdir staging/shop.packmaster/tls/cert.new");
-    hosts.refuses(0, "cd staging; packmaster ctl copy new-database", "cert.new");
-    hosts.type_in(0, "rmdir staging/shop.packmaster/tls/cert.new");
+    hosts.type_in(0, "cp -a site staging; mkdir staging/shop.packmaster/tls/cert.pem.new");
+    hosts.refuses(0, "cd staging; packmaster ctl copy new-database", "tls/cert.pem");
+    hosts.type_in(0, "rmdir staging/shop.packmaster/tls/cert.pem.new");
     let _staging = start(&mut hosts, 0, STAGING);
     assert_eq!(hosts.type_in(0, &get("2980")), "order");
     wait_for_check(&hosts, "staging");

@@ -344,6 +344,7 @@ fn export_whole_file(
     }
     unfinished.as_file().sync_all().map_err(failed)?;
     unfinished.persist_noclobber(dest).map_err(|failure| failed(failure.error))?;
+    packmaster_server::disk::durable::sync_tree(dest).map_err(failed)?;
     let compare = advise_comparison(&file);
     let text =
         format!("{file}: the database as {} had it, {bytes} bytes. {compare}", orphan.node_name);

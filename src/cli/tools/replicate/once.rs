@@ -8,6 +8,7 @@ use packmaster_core::replica::{
     Replica, ReplicaError, Report, SharedSource, SourceError, UpdateMethod, file_at, locked,
 };
 use packmaster_core::shelf::Moment;
+use packmaster_server::disk::durable;
 use packmaster_server::errln;
 use packmaster_server::system::lock;
 
@@ -65,6 +66,8 @@ pub(super) fn replicate_once(
         archiver.into_iter().for_each(|archiver| archive_after_source_loss(&mut replica, archiver));
         return Err(ReplicaError::Refused(notice).into());
     }
+    // A round syncs only what it adds, and the replica may be a fresh copy of `cp`.
+    durable::sync_tree(&args.dest).map_err(|why| ReplicaError::Refused(why.to_string()))?;
     print_round(args, &report, locked(&source).provenance().as_ref(), current.instant.elapsed());
     archiver.map_or(Ok(()), |archiver| update_archive(&source, &mut replica, archiver, current))
 }

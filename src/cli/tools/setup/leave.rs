@@ -18,8 +18,8 @@ use packmaster_core::storage::task::CURRENT;
 use packmaster_core::storage::view::FilePrefix;
 use packmaster_proto::admin::RemoveMember;
 use packmaster_proto::admin::admin_request::Verb;
+use packmaster_server::disk::durable;
 use packmaster_server::disk::posix::PosixDisk;
-use packmaster_server::disk::private::sync_dir;
 use packmaster_server::enrolment::database_mark::DatabaseMark;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::enrolment::kind::{DirectoryKind, End, Standing};
@@ -27,7 +27,7 @@ use packmaster_server::enrolment::markers::MarkerKind;
 use packmaster_server::enrolment::records::Records;
 use packmaster_server::enrolment::{copy, mount_mark, original};
 use packmaster_server::node::datadir::last_commit::lacks_last_commit_of;
-use packmaster_server::system::{parent, user_name, with_suffix};
+use packmaster_server::system::{user_name, with_suffix};
 use packmaster_server::{errln, outln};
 
 use super::leftovers::Leftovers;
@@ -117,10 +117,9 @@ fn dissolve_cluster_and_export(args: &Args) -> Result<()> {
     if rustix::process::geteuid().is_root() {
         std::os::unix::fs::chown(&new, Some(owner.uid()), Some(owner.gid()))?;
     }
-    std::fs::rename(new, &file)?;
-    sync_dir(parent(&file))?;
-    std::fs::rename(home.configuration(), home.left())?;
-    sync_dir(home.path())?;
+    durable::sync_tree(&new)?;
+    durable::rename(&new, &file)?;
+    durable::rename(&home.configuration(), &home.left())?;
     // The marker of an import stays as long as it guards a stale file.
     if let Some(mark) = DatabaseMark::of_served(&home) {
         mark.remove(|marker| marker.kind == MarkerKind::Created);

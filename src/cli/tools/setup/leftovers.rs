@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 use packmaster_core::admin::render::shell::{printable, quoted};
+use packmaster_server::disk::durable;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use serde::{Deserialize, Serialize};
 
@@ -30,10 +31,7 @@ impl Leftovers {
 
     pub fn save(&self, home: &EnrolmentDirectory) -> Result<()> {
         let path = saved_list_path(home);
-        // The file may be another user's, who has interrupted the command.
-        let _ = std::fs::remove_file(&path);
-        std::fs::write(&path, serde_json::to_vec(self)?)
-            .inspect(|()| packmaster_server::root::give_to_owner(&path))
+        durable::write(&path, serde_json::to_vec(self)?, 0o600)
             .with_context(|| format!("cannot write {}", path.display()))
     }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use packmaster_core::control::{ARCHIVE, ARCHIVE_URL, PACK_ON_LOW_SPACE, Settings, check_setting};
+use packmaster_server::disk::durable;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::outln;
 use packmaster_server::system::with_suffix;
@@ -158,7 +159,7 @@ impl<'a> UnfinishedRestore<'a> {
         if has_file {
             // Somebody may have used the file since.
             let aside = with_suffix(file, &format!(".interrupted-{}", file_name_timestamp()));
-            fs::rename(file, &aside)?;
+            durable::rename(file, &aside)?;
             outln!("An interrupted restore has left a file, which is now {}.", aside.display());
         }
         Ok(UnfinishedRestore { file, home, marker: (path, marker) })

@@ -12,6 +12,7 @@ use packmaster_core::parse;
 use packmaster_core::storage::task::CURRENT;
 use packmaster_server::config::single::{self, SingleNodeArgs};
 use packmaster_server::config::{Config, DURUS_PORT, OneOrMore, RawConfig, host_and_port};
+use packmaster_server::disk::durable;
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::enrolment::database_mark::{DatabaseMark, has_data};
 use packmaster_server::enrolment::home::EnrolmentDirectory;
@@ -338,7 +339,7 @@ fn write_config_and_certs(
         note.settings.extend(settings.iter().cloned());
     })?;
     if let Some((_, url)) = settings.iter().find(|(name, _)| name == ARCHIVE_URL) {
-        std::fs::write(home.path().join(TAKEOVER_MARKER_FILE), url)?;
+        durable::write(&home.path().join(TAKEOVER_MARKER_FILE), url, 0o600)?;
     }
     let has_file = import.is_some();
     if imports {

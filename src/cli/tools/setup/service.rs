@@ -1,11 +1,10 @@
 //! `packmaster service`, and `--service` of `serve` and `join`: installs, starts and removes a systemd unit.
 //!
-//! `host` checks systemd, `place` chooses the unit and `user` its user, `text` composes it, `files` writes it,
+//! `host` checks systemd, `place` chooses the unit and `user` its user, `text` composes it,
 //! `environment` knows its variables, `start_record` says whether it needs a restart, and `wait` follows its start.
 //! `moving` lets a unit follow its directory.
 
 mod environment;
-mod files;
 mod host;
 mod moving;
 mod place;
@@ -14,15 +13,17 @@ mod text;
 mod user;
 mod wait;
 
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use packmaster_server::disk::durable;
 use packmaster_server::enrolment::database_mark::DatabaseMark;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::enrolment::records::Records;
 use packmaster_server::enrolment::{copy, mount_mark, original};
-use packmaster_server::system::user_name;
+use packmaster_server::system::{parent, user_name};
 use packmaster_server::{errln, outln, sudo};
 use rustix::process::{Pid, geteuid};
 
@@ -309,9 +310,24 @@ pub(crate) fn rewrite_unit(unit: SystemdUnit) -> Result<()> {
 fn write_unit_files(plan: &SystemdUnitSpec) -> Result<()> {
     let own = (plan.unit.file.clone(), plan.render_unit_file()?);
     for (file, text) in [own].into_iter().chain(plan.render_socket_drop_in()?) {
-        files::replace(&file, &text, 0o644)?;
+        // The disk may be full.
+        if !std::fs::read(&file).is_ok_and(|present| present == text.as_bytes()) {
+            write_file(&file, &text, 0o644)?;
+        }
     }
     plan.unit.run_systemctl(&["daemon-reload"]).map(drop)
+}
+
+fn write_file(file: &Path, text: &str, mode: u32) -> Result<()> {
+    let write = || {
+        if !parent(file).exists() {
+            durable::create_dir(parent(file), 0o755)?;
+            // Whatever the umask, the service's user must be able to find the unit.
+            std::fs::set_permissions(parent(file), PermissionsExt::from_mode(0o755))?;
+        }
+        durable::write(file, text, mode)
+    };
+    write().with_context(|| format!("cannot write {}", file.display()))
 }
 
 fn install_unit(unit: SystemdUnit, chooses_user: bool) -> Result<SystemdUnitSpec> {
@@ -345,6 +361,15 @@ fn install_unit(unit: SystemdUnit, chooses_user: bool) -> Result<SystemdUnitSpec
             );
         }
     }
+    // Neither systemd nor an installer syncs its links and files.
+    let variables = environment::environment_file_path(unit);
+    durable::sync_file_systems([
+        &*unit.file,
+        &variables,
+        &plan.binary_path,
+        home.path(),
+        "/var/lib".as_ref(),
+    ])?;
     Ok(plan)
 }
 
@@ -433,5 +458,6 @@ fn remove_unit(unit: &SystemdUnit) -> Result<()> {
             _ => {}
         }
     }
+    durable::sync_file_systems(unit.file.ancestors().skip(1).take(2))?;
     unit.run_systemctl(&["daemon-reload"]).map(drop)
 }

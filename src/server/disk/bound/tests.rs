@@ -52,12 +52,13 @@ fn other_writers_are_refused_under_each_name_of_the_path() {
     fs::rename(&data, top.path().join("old")).unwrap();
     fs::create_dir(&data).unwrap();
     for directory in [&data, &alias, &data.join("../data")] {
-        bound_fs::write(&directory.join("a"), "a").unwrap_err();
+        crate::disk::durable::write(&directory.join("a"), "a", 0o600).unwrap_err();
         replace_file(&directory.join("b"), "b", 0o600).unwrap_err();
         whole::write(&PosixDisk::new(directory), "c", b"c").unwrap_err();
     }
     assert!(is_empty(&data));
-    bound_fs::write(&data.with_extension("beside"), "not in the directory").unwrap();
+    crate::disk::durable::write(&data.with_extension("beside"), "not in the directory", 0o600)
+        .unwrap();
 }
 
 #[test]

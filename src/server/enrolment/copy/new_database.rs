@@ -14,6 +14,7 @@ use packmaster_core::storage::task::{CURRENT, FIRST};
 
 use super::{paths, stored_state};
 use crate::config::{PEER_PORT, RawConfig, RawListen, RawMember, host_and_port};
+use crate::disk::durable;
 use crate::disk::posix::DirLock;
 use crate::disk::private::sync_dir;
 use crate::enrolment::address::{
@@ -40,6 +41,7 @@ pub fn order_new_database(home: &EnrolmentDirectory) -> Result<()> {
             "{directory} has no current data file: make the copy again, while no pack runs"
         ));
     }
+    durable::sync_tree(home.path()).map_err(|error| file_error(home.path(), error))?;
     replace_file(
         &new_database_order_path(home),
         "The next start makes this directory a database of its own.\n",
@@ -103,9 +105,7 @@ pub fn become_new_database(home: &EnrolmentDirectory, _lock: &DirLock) -> Result
     home.write_node(&raw)?;
     let record = CopyRecord { answer: Some(Answer::NewDatabase), ..CopyRecord::default() };
     write_json(&records::copy_record_path(home), &record)?;
-    fs::remove_file(new_database_order_path(home))
-        .and_then(|()| sync_dir(home.path()))
-        .map_err(failed)
+    durable::remove_file(&new_database_order_path(home)).map_err(failed)
 }
 
 /// A copy that has run without an answer may still name the file of its original.
@@ -145,10 +145,7 @@ fn rename_current_file_to_first(directory: &Path) -> io::Result<()> {
     let current = link
         .read_link()
         .map_or(link, |target| directory.join(target.file_name().unwrap_or_default()));
-    if current.exists() {
-        fs::rename(current, directory.join(FIRST))?;
-    }
-    sync_dir(directory)
+    if current.exists() { durable::rename(&current, &directory.join(FIRST)) } else { Ok(()) }
 }
 
 fn remove_dropped_entries(directory: &Path, home: &EnrolmentDirectory) -> io::Result<()> {

@@ -1,10 +1,8 @@
 //! What becomes of an original whose copy takes its place. Its disk may be read-only, full or failing.
 
-use std::fs;
-
 use super::paths;
+use crate::disk::durable;
 use crate::disk::posix::{DirLock, PosixDisk};
-use crate::disk::private::sync_dir;
 use crate::enrolment::home::{EnrolmentDirectory, file_error, replace_file, write_json};
 use crate::enrolment::records::{self, Answer, CopyRecord, Records};
 use crate::enrolment::{Result, refuse};
@@ -39,9 +37,7 @@ pub fn record_move(home: &EnrolmentDirectory, original: &EnrolmentDirectory) -> 
     let outdated =
         records::outer_removal_path(home, home).into_iter().chain([records::removal_path(home)]);
     for marker in outdated.filter(|marker| marker.exists()) {
-        fs::remove_file(&marker)
-            .and_then(|()| sync_dir(home.path()))
-            .map_err(|error| file_error(&marker, error))?;
+        durable::remove_file(&marker).map_err(|error| file_error(&marker, error))?;
     }
     // A copy that moves remains a copy.
     let originals = if former_place.is_some() { copy.originals } else { Vec::new() };

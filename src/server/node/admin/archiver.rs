@@ -25,8 +25,8 @@ use packmaster_core::control::{ARCHIVE_URL, Settings};
 use packmaster_core::delays::ARCHIVE_FAILED_MS;
 use packmaster_core::disk_space;
 use packmaster_core::replica::{ReplicaError, ReplicaFile};
+use packmaster_core::storage::Disk;
 use packmaster_core::storage::task::CURRENT;
-use packmaster_core::storage::{Disk, DiskError};
 use packmaster_core::types::{Generation, Seq};
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{ArchiveOrders, ArchiveTurn, ClusterTime};
@@ -48,6 +48,7 @@ use crate::archive::{
     FolderName, Store, UpToDateAt, WriteError, WriteOutcome, Writer, WriterPlace,
 };
 use crate::config::Config;
+use crate::disk::durable;
 use crate::disk::last::LastTransaction;
 use crate::enrolment::home::EnrolmentDirectory;
 use crate::node::datadir::believed_time::TrustedTimeStore;
@@ -192,16 +193,17 @@ fn follow_orders_from_core(core: &CoreClient, node: &OwnNode, log: &Logger) {
         if orders.backup_wall_us > backup_wall_us {
             backup_wall_us = orders.backup_wall_us;
             // A failed write is tolerable: the other nodes also remember the time of the backup.
-            let _ = overwrite(
-                &*core.disk,
-                LAST_BACKUP_TIME_FILE,
-                format!("{backup_wall_us}\n").as_bytes(),
+            let _ = durable::write(
+                &directory.join(LAST_BACKUP_TIME_FILE),
+                format!("{backup_wall_us}\n"),
+                0o600,
             );
         }
         // The disk may be full, so a failed write is repeated in the next turn.
         if let Some(refused) = orders.refused_backup.take()
             && refused_backup.as_ref() != Some(&refused)
-            && overwrite(&*core.disk, REFUSED_BACKUP_FILE, &refused.encode_to_vec()).is_ok()
+            && durable::write(&directory.join(REFUSED_BACKUP_FILE), refused.encode_to_vec(), 0o600)
+                .is_ok()
         {
             refused_backup = Some(refused);
         }
@@ -243,11 +245,6 @@ fn follow_orders_from_core(core: &CoreClient, node: &OwnNode, log: &Logger) {
         sleep(pause);
     }
     term.inspect(|term| term.has_ended.store(true, Ordering::Relaxed));
-}
-
-/// Writes a small file through the node's disk, which stays in the node's own directory.
-fn overwrite(disk: &dyn Disk, name: &str, bytes: &[u8]) -> Result<(), DiskError> {
-    disk.create(name)?.write_at(0, bytes)
 }
 
 fn read_backup_time_us(file: &Path) -> Option<u64> {

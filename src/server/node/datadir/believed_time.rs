@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use packmaster_core::clock::{CLOCK_SKEW_US_MAX, JUMP_ACCEPTED_AFTER_US_MAX, START_GRACE_US};
 use packmaster_proto::admin::ClusterTime;
 
-use crate::bound_fs;
+use crate::disk::durable;
 
 /// The file holds two numbers in microseconds: the trusted time, and how long processes have distrusted the clock.
 const TRUSTED_TIME_FILE_NAME: &str = "believed-time";
@@ -63,7 +63,7 @@ impl TrustedTimeStore {
             format!("{} 0\n", time.wall_us)
         };
         // If the write fails, only this process distrusts the clock.
-        let _ = bound_fs::write(&self.path, text);
+        let _ = durable::write(&self.path, text, 0o600);
     }
 }
 

@@ -18,8 +18,8 @@ use packmaster_proto::control::{LossEvidence, TransactionEnd};
 
 use super::prepare::PreparedDataDirectory;
 use crate::config::Config;
+use crate::disk::durable;
 use crate::disk::posix::PosixDisk;
-use crate::disk::private::{create_file, sync_dir};
 use crate::enrolment::commits::newest_known;
 use crate::enrolment::findable::directory_mark;
 use crate::enrolment::markers::{self, Marker, MarkerKind};
@@ -75,8 +75,11 @@ impl LastCommitMark {
             let epoch = if end.epoch == 0 { String::new() } else { format!(" {}", end.epoch) };
             let line =
                 format!("{MARKER_TEXT}{COMMIT_KEY}{id:032x} {} {}{epoch}\n", end.seq, end.time_us);
-            let _ =
-                markers::write(&self.path, &[line.into(), markers::data_line(&self.data)].concat());
+            let _ = durable::write(
+                &self.path,
+                [line.into(), markers::data_line(&self.data)].concat(),
+                markers::MODE,
+            );
         }
     }
 
@@ -136,12 +139,9 @@ pub fn lacks_last_commit_of(copy: &Path, former: &Path) -> bool {
 }
 
 /// Makes the next start of a stopped node accept the loss of all earlier commits. The caller holds the node's lock.
-/// The node only has to remove the empty file, so root may create it, and does so without following a link.
 pub fn accept_loss(directory: &Path) -> anyhow::Result<()> {
     let path = directory.join(lost_end::ACCEPT_AT_START);
-    let created =
-        if path.symlink_metadata().is_ok() { Ok(()) } else { create_file(&path).map(drop) };
-    created.and_then(|()| sync_dir(directory)).with_context(|| format!("create {}", path.display()))
+    durable::write(&path, "", 0o600).with_context(|| format!("create {}", path.display()))
 }
 
 fn is_single(disk: &dyn Disk) -> bool {

@@ -1,9 +1,8 @@
 //! Prepares the data directory before the core uses it: creates and locks it, checks that it belongs to this node, and
 //! imports a file if it is new.
 
-use std::fs::{DirBuilder, File};
+use std::fs::File;
 use std::io::{self};
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -23,8 +22,9 @@ use slog::{Logger, info, warn};
 
 use super::identity::{self, DiskIdentity, IdentityError};
 use crate::config::{Config, Member};
+use crate::disk::durable;
 use crate::disk::posix::{DirLock, PosixDisk};
-use crate::system::wall_us;
+use crate::system::{disk_error, wall_us};
 
 #[derive(Debug, thiserror::Error)]
 pub enum PrepareError {
@@ -100,10 +100,13 @@ pub fn check_import(config: &Config) -> Result<(), PrepareError> {
 
 /// The first step of [`prepare`]: creates and locks the directory.
 pub fn lock(config: &Config) -> Result<(Arc<CheckedDisk>, DirLock), PrepareError> {
-    create_private_dir(&config.data)
+    durable::create_dir(&config.data, 0o700)
         .map_err(|source| PrepareError::Make { path: config.data.clone(), source })?;
     let disk = PosixDisk::new(&config.data).private();
     let lock = disk.lock()?;
+    // The directory may be a fresh copy, and the node's own syncs cover only what it writes.
+    durable::sync_tree(&config.data)
+        .map_err(|error| disk_error("sync", &config.data.to_string_lossy(), error))?;
     Ok((Arc::new(CheckedDisk::new(Arc::new(disk))), lock))
 }
 
@@ -182,18 +185,6 @@ fn load_or_store_founders(
     }
     write_founders(disk, &configured)?;
     Ok(configured)
-}
-
-/// Creates the data directory with access for the node's user only. An existing one keeps its permissions, and so do
-/// the directories above.
-pub fn create_private_dir(data: &Path) -> io::Result<()> {
-    if let Some(above) = data.parent() {
-        std::fs::create_dir_all(above)?;
-    }
-    match DirBuilder::new().mode(0o700).create(data) {
-        Err(_) if data.is_dir() => Ok(()),
-        made => made,
-    }
 }
 
 /// Imports the file unless a server has it open. Returns the number of copied bytes; None if there is already data. The
@@ -297,7 +288,6 @@ mod tests {
                 "enrolment/copy/replaced.rs",
                 "enrolment/database_mark.rs",
                 "enrolment/home.rs",
-                "enrolment/markers.rs",
                 "enrolment/redeem.rs",
                 "node/datadir/last_commit.rs",
                 "node/datadir/prepare.rs",
@@ -320,6 +310,7 @@ mod tests {
                     "archive/encoding.rs",
                     "node/admin/restore.rs",
                     "config/file.rs",
+                    "disk/durable.rs",
                     "enrolment/original.rs",
                     "enrolment/token.rs",
                     "security/pem.rs",

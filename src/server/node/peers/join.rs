@@ -33,7 +33,7 @@ use crate::enrolment::home::EnrolmentDirectory;
 use crate::net::frame::{self, FrameError, FrameReader, HELLO_BYTES_MAX};
 use crate::node::admin::enrolment::{is_joining, why_not_admitted};
 use crate::node::datadir::identity::{self, IdentityError};
-use crate::node::datadir::prepare::{PrepareError, create_private_dir};
+use crate::node::datadir::prepare::PrepareError;
 use crate::runtime::startup;
 use crate::runtime::systemd::CANNOT_JOIN;
 use crate::security::{
@@ -92,7 +92,7 @@ pub async fn fill_in_id_and_members(
     let listed: Vec<_> =
         state.iter().flat_map(|state| state.members()).map(|member| member.message()).collect();
     if own_id.is_none() && !knows && !is_rescued {
-        create_private_dir(&config.data)
+        crate::disk::durable::create_dir(&config.data, 0o700)
             .map_err(|source| PrepareError::Make { path: config.data.clone(), source })?;
         let writable = PosixDisk::new(&config.data).private();
         match load_or_store_disk_uuid(&writable, &config.me().name, new_disk) {

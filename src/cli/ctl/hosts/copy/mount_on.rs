@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail, ensure};
 use packmaster_core::datadir::identity;
 use packmaster_core::next_step::quoted;
+use packmaster_server::disk::durable;
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::disk::private::sync_dir;
 use packmaster_server::enrolment::database_mark::DatabaseMark;
@@ -43,6 +44,7 @@ pub(super) fn run(home: &EnrolmentDirectory, path: &Path, accepts_loss: bool) ->
     let _copy_lock =
         copy::lock_without_writing(home).with_context(|| format!("stop the node in {new}"))?;
     let stopped = check(home, &original, accepts_loss)?;
+    durable::sync_tree(home.path())?;
     if accepts_loss {
         last_commit::accept_loss(home.path())?;
     }
@@ -50,7 +52,7 @@ pub(super) fn run(home: &EnrolmentDirectory, path: &Path, accepts_loss: bool) ->
     let aside = if original.path() == place.path() {
         retire(&place, &mount_point)?
     } else {
-        fs::create_dir_all(&mount_point).with_context(|| format!("cannot create {old}"))?;
+        durable::create_dir(&mount_point, 0o700).with_context(|| format!("cannot create {old}"))?;
         Some(original.path().to_owned())
     };
     let retired = match aside {
@@ -147,7 +149,7 @@ fn retire(original: &EnrolmentDirectory, mount_point: &Path) -> Result<Option<Pa
 fn rename_and_leave_mount_point(directory: &Path) -> Result<Option<PathBuf>> {
     let aside = free_path_beside(directory, ASIDE_SUFFIX);
     let before = directory.metadata()?;
-    match fs::rename(directory, &aside) {
+    match durable::rename(directory, &aside) {
         Err(error) if Errno::from_io_error(&error) == Some(Errno::BUSY) => return Ok(None),
         renamed => renamed.with_context(|| format!("cannot rename {}", directory.display()))?,
     }
@@ -157,8 +159,8 @@ fn rename_and_leave_mount_point(directory: &Path) -> Result<Option<PathBuf>> {
 }
 
 fn create_like(directory: &Path, model: &Metadata) -> std::io::Result<()> {
-    fs::create_dir(directory)?;
+    durable::create_dir(directory, 0o700)?;
     fs::set_permissions(directory, model.permissions())?;
     chown(directory, Some(model.uid()), Some(model.gid()))?;
-    sync_dir(parent(directory))
+    sync_dir(directory)
 }

@@ -13,6 +13,7 @@ use packmaster_core::control::ARCHIVE_URL;
 use packmaster_core::datadir::identity;
 use packmaster_core::datadir::orphans::ORPHANS_DIRECTORY;
 use packmaster_core::storage::promise;
+use packmaster_server::disk::durable;
 use packmaster_server::disk::posix::DirLock;
 use packmaster_server::enrolment::commits::{Evidence, has_all_commits};
 use packmaster_server::enrolment::copy;
@@ -21,7 +22,6 @@ use packmaster_server::enrolment::kind::{DirectoryKind, End};
 use packmaster_server::enrolment::records::{Answer, Records, end_beside};
 use packmaster_server::node::admin::archiver::TAKEOVER_MARKER_FILE;
 use packmaster_server::node::datadir::last_commit;
-use packmaster_server::root::give_to_owner;
 
 use super::{shown, wait_until};
 use crate::client::host;
@@ -113,6 +113,7 @@ fn replace(
     }
     copy::refuse_shared_data_file(home, original)?;
     let stopped = is_there.then(|| check(home, original, accepts_loss)).transpose()?;
+    durable::sync_tree(home.path())?;
     if is_there || accepts_loss {
         allow_new_timeline(home)?;
     }
@@ -212,7 +213,7 @@ fn allow_new_timeline(home: &EnrolmentDirectory) -> Result<()> {
         return Ok(());
     };
     let marker = home.path().join(TAKEOVER_MARKER_FILE);
-    std::fs::write(&marker, url).with_context(|| format!("cannot write {}", marker.display()))?;
-    give_to_owner(&marker);
+    durable::write(&marker, url, 0o600)
+        .with_context(|| format!("cannot write {}", marker.display()))?;
     Ok(())
 }

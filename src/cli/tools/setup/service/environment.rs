@@ -8,7 +8,6 @@ use anyhow::{Result, bail};
 use packmaster_server::archive::AwsVariables;
 use packmaster_server::{errln, text};
 
-use super::files;
 use crate::client::units::SystemdUnit;
 use crate::tools::setup::quoted_path;
 
@@ -23,8 +22,9 @@ pub(super) fn environment_file_path(unit: &SystemdUnit) -> PathBuf {
     directory.join(Path::new(&unit.name).with_extension("env"))
 }
 
+/// Leaves anything at this path as it is, also a link that leads nowhere.
 pub(super) fn create_if_missing(file: &Path) -> Result<()> {
-    files::create_if_missing(file, NEW_FILE, 0o600)
+    if file.symlink_metadata().is_ok() { Ok(()) } else { super::write_file(file, NEW_FILE, 0o600) }
 }
 
 /// systemd silently ignores a whole file for one value that is not UTF-8, and a line for anything before the name. A

@@ -9,6 +9,7 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use data_encoding::HEXLOWER;
 use packmaster_server::config::file;
+use packmaster_server::disk::durable;
 use packmaster_server::enrolment::ENVIRONMENT_FILE;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::procfs;
@@ -23,7 +24,7 @@ pub fn record_own_start() {
     let home = std::env::var_os(ENVIRONMENT_FILE)
         .and_then(|_| process::directory_of(rustix::process::getpid()));
     let Some(home) = home else { return };
-    let _ = std::fs::write(home.service_record(), own_record(&home).unwrap_or_default());
+    let _ = durable::write(&home.service_record(), own_record(&home).unwrap_or_default(), 0o600);
 }
 
 fn own_record(home: &EnrolmentDirectory) -> Result<String> {

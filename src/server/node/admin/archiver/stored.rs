@@ -2,16 +2,14 @@
 //! archive is not mounted would create a second archive.
 
 use std::fs;
-use std::io::{self, Write};
+use std::io::{self};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use packmaster_proto::control::ArchiveReport;
 use prost::Message;
 
-use crate::bound_fs;
-use crate::disk::private::{create_file, sync_dir};
-use crate::system::parent;
+use crate::disk::durable;
 
 pub(super) const REPORT_FILE_NAME: &str = "archive-state";
 const PROGRESS_SAVE_INTERVAL: Duration = Duration::from_secs(60);
@@ -49,14 +47,6 @@ impl ArchiveReportFile {
         }
         self.last_written_report = report.clone();
         self.last_write_time = Instant::now();
-        let path = bound_fs::path_for_change(&self.path)?;
-        let new = path.with_extension("new");
-        // A crash may have left the temporary file behind.
-        let _ = fs::remove_file(&new);
-        let mut file = create_file(&new)?;
-        file.write_all(&report.encode_to_vec())?;
-        file.sync_all()?;
-        fs::rename(&new, &path)?;
-        sync_dir(parent(&path))
+        durable::write(&self.path, report.encode_to_vec(), 0o600)
     }
 }
