@@ -14,4 +14,5 @@ jobs:
     uses: ./.github/workflows/stages.yml
     with:
       stages: >-
-        ["simulator", "soak", "processes", "arm", "wheel", "bare", "monitoring", "deployment", "packaging", "fuzz"]
+        ["simulator", "soak", "processes", "arm", "wheel", "bare", "monitoring", "deployment", "power", "packaging",
+        "fuzz"]

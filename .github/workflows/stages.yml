@@ -33,7 +33,7 @@ jobs:
           rustup toolchain install "$version" --profile minimal --component clippy,rustfmt
           rustup default "$version"
       - name: Install the keys with which debootstrap checks Debian
-        if: matrix.stage == 'deployment' || matrix.stage == 'bare'
+        if: matrix.stage == 'deployment' || matrix.stage == 'bare' || matrix.stage == 'power'
         run: sudo apt-get update -qq && sudo apt-get install -y -qq debian-archive-keyring
       - name: Install micromamba, which brings Kubernetes and cargo-deny
         if: matrix.stage == 'deployment' || matrix.stage == 'lints'
