@@ -12,11 +12,13 @@ import sys
 from pathlib import Path
 
 from common import BINARY, Failed, Scene, attempt, need, run, step, wait_for
-from hosts import Lan
+from hosts import PACKAGES, SUITE, Lan, image
 from power import Command, Disk, cut_power, keys
 
 if not os.environ.get('HAS_OWN_NAMESPACES'):
     need('unshare', 'ip', 'cc', 'losetup', 'mkfs.ext4', 'mkfs.xfs', 'debootstrap', 'systemd-nspawn')
+    # Debian's mirror is out of reach in there.
+    image(SUITE, PACKAGES)
     os.environ['HAS_OWN_NAMESPACES'] = '1'
     os.execvp('unshare', ['unshare', '--mount', '--net', sys.executable, '-B', '-u', *sys.argv])
 
