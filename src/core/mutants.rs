@@ -513,6 +513,7 @@ mutants! {
     UnaccountedRemoved: "a later generation is removed only if the own file has all of it", "packmaster 0.8.0";
     UnaccountedReplaced: "a new base replaces a file only if the own file has all of it", "packmaster 0.8.0";
     StaleLinkFollowed: "a start uses the newest elected file that has been current", "packmaster 0.8.0";
+    ImportedSealMissed: "a node finds the seal of a base that it has fetched from an import", "packmaster 0.9.0";
     HeartbeatUnclamped: "the numbers of a heartbeat are limited where it arrives", "packmaster 0.8.0";
     WholeHistoryRepeated: "a disk that is not admitted is told only the newest history", "packmaster 0.8.0";
     GoneMasterStillAsked: "a master that has long been silent gets no requests", "packmaster 0.8.0";

@@ -178,8 +178,41 @@ pub fn base(bytes: &[u8]) -> Result<(BTreeMap<u64, Object>, usize), String> {
         pos = next;
     }
     let map = be64(bytes, end).ok_or("no offset map")? as usize;
-    let seal = (end + 8).checked_add(map).filter(|at| *at <= bytes.len()).ok_or("map torn")?;
+    let mut seal = (end + 8).checked_add(map).filter(|at| *at <= bytes.len()).ok_or("map torn")?;
+    // An imported file may have transactions before its seal.
+    while let Some(end) = plain_transaction(bytes, seal, &mut objects) {
+        seal = end;
+    }
     Ok((objects, seal))
+}
+
+/// Adds the objects of a transaction without a chain record, and returns its end. `None` if there is no such
+/// transaction at `at`.
+fn plain_transaction(
+    bytes: &[u8],
+    at: usize,
+    objects: &mut BTreeMap<u64, Object>,
+) -> Option<usize> {
+    let len = usize::try_from(be64(bytes, at)?).ok()?;
+    let end = (at + 8).checked_add(len).filter(|end| *end <= bytes.len())?;
+    let mut found = Vec::new();
+    let mut pos = at + 8;
+    while pos < end {
+        let next = (pos + 8)
+            .checked_add(usize::try_from(be64(bytes, pos)?).ok()?)
+            .filter(|next| *next <= end)?;
+        let (oid, object) = object(bytes.get(pos + 16..next)?).ok()?;
+        if oid == CHAIN_OID {
+            return None;
+        }
+        found.push((oid, object));
+        pos = next;
+    }
+    if found.is_empty() {
+        return None;
+    }
+    objects.extend(found);
+    Some(end)
 }
 
 /// The greatest undamaged copy in the promise file.

@@ -4,6 +4,9 @@
 //! after the seal are re-chained, so they are compared by their chain records: epoch, seq, time and commit id. Two
 //! files that agree in these have the transaction from the same process of the same master, and so share all earlier
 //! ones. Equal seqs alone prove nothing, since a node that runs on older files uses its seqs and epochs again.
+//!
+//! In an imported file, any number of transactions of stock Durus lie between the offset map and the seal. That seal is
+//! found if it ends the file, or if the open file has it at the same place.
 
 use super::{
     CHAIN_RECORD_LEN, MAP_HEAD, OffsetMapLayout, PREFIX, SEAL_RECORD_LEN, SealInfo, Shelf,
@@ -12,10 +15,11 @@ use super::{
 use crate::storage::DiskFile;
 use crate::types::{Chain, Epoch, Seq};
 
+const SEAL_BYTES: usize = 8 + SEAL_RECORD_LEN;
 /// The length of a transaction without objects.
 pub(crate) const EMPTY_TRANSACTION_BYTES: u64 = 8 + CHAIN_RECORD_LEN as u64;
 
-/// The seal that follows the base of a packed file. The base itself is not verified.
+/// The seal of a file. The base itself is not verified.
 pub struct FileSeal {
     /// The generation, and where it was cut from the previous one.
     pub info: SealInfo,
@@ -27,18 +31,30 @@ pub struct FileSeal {
     pub end: u64,
 }
 
-/// Finds the seal with three calls of `read`, which gets an offset and a length. None if it is not intact.
+/// Finds the seal of a packed file with three calls of `read`, which gets an offset and a length. None if it is not
+/// intact.
 pub fn find_seal(mut read: impl FnMut(u64, usize) -> Option<Vec<u8>>) -> Option<FileSeal> {
     let head = read(0, PREFIX.len() + 8)?;
     let map_start = announced_len(head.strip_prefix(PREFIX)?)?.checked_add(PREFIX.len() as u64)?;
     let start = OffsetMapLayout::parse(map_start, &read(map_start, MAP_HEAD)?)?.end();
-    let seal = parse(&read(start, 8 + SEAL_RECORD_LEN)?).ok()?;
+    parse_seal(start, &read(start, SEAL_BYTES)?)
+}
+
+fn parse_seal(start: u64, bytes: &[u8]) -> Option<FileSeal> {
+    let seal = parse(bytes).ok()?;
     let TransactionKind::Seal(info) = seal.meta.kind else { return None };
     Some(FileSeal { info, meta: seal.meta, base_hash: seal.chain, end: start + seal.len })
 }
 
+fn seal_ending_at(file: &dyn DiskFile, end: u64) -> Option<FileSeal> {
+    let start = end.checked_sub(SEAL_BYTES as u64)?;
+    parse_seal(start, &read(file, start, SEAL_BYTES)?)
+}
+
+/// The seal of a packed file, or of any file that has nothing after its base.
 pub(crate) fn seal_in(file: &dyn DiskFile) -> Option<FileSeal> {
-    find_seal(|offset, len| read(file, offset, len))
+    let last = seal_ending_at(file, file.len().ok()?).filter(|_| !mutant!(ImportedSealMissed));
+    last.or_else(|| find_seal(|offset, len| read(file, offset, len)))
 }
 
 /// The epoch of the transaction or seal with which the file ends. None if it ends with anything else.
@@ -64,7 +80,9 @@ struct Comparison<'a> {
 
 impl<'a> Comparison<'a> {
     fn begin(own: &'a Shelf, file: &'a dyn DiskFile) -> Option<Comparison<'a>> {
-        let seal = seal_in(file)?;
+        let is_own =
+            |seal: &FileSeal| seal.base_hash == own.base_hash() && !mutant!(ImportedSealMissed);
+        let seal = seal_ending_at(file, own.base_end()).filter(is_own).or_else(|| seal_in(file))?;
         let is_related = seal.base_hash == own.base_hash()
             || own.tip_at(seal.info.cut).ok()??.chain == seal.info.previous_chain;
         is_related.then_some(Comparison { own, file, len: file.len().ok()?, seal })

@@ -35,11 +35,7 @@ impl Files {
 
     /// Reads one file up to its last complete transaction, and returns that transaction's chain.
     pub fn take(&mut self, bytes: &[u8]) -> Option<Hash> {
-        let (mut objects, mut at) = parse::base(bytes).ok()?;
-        // An adopted plain file may have transactions before its seal.
-        while let Some(end) = plain_transaction(bytes, at, &mut objects) {
-            at = end;
-        }
+        let (objects, at) = parse::base(bytes).ok()?;
         let (seal, mut at) = parse::transaction(bytes, at, None).ok()?;
         let mut tip = seal.chain;
         self.bases.entry(seal.chain).or_insert(objects);
@@ -75,28 +71,4 @@ impl Files {
             at = previous;
         }
     }
-}
-
-/// Adds the objects of a transaction without a chain record, and returns its end. `None` if there is no such
-/// transaction at `at`.
-fn plain_transaction(
-    bytes: &[u8],
-    at: usize,
-    objects: &mut BTreeMap<Oid, Object>,
-) -> Option<usize> {
-    let len = usize::try_from(parse::be64(bytes, at)?).ok()?;
-    let end = (at + 8).checked_add(len).filter(|end| *end <= bytes.len())?;
-    let mut found = Vec::new();
-    let mut pos = at + 8;
-    while pos < end {
-        let next = pos + 8 + usize::try_from(parse::be64(bytes, pos)?).ok()?;
-        let (oid, object) = parse::object(bytes.get(pos + 16..next)?).ok()?;
-        if oid == u64::MAX {
-            return None;
-        }
-        found.push((oid, object));
-        pos = next;
-    }
-    objects.extend(found);
-    Some(end)
 }

@@ -10,12 +10,16 @@ use packmaster_core::storage::mem::MemDisk;
 use packmaster_core::types::{CommitId, Epoch, Tip};
 
 use super::World;
+use crate::crash::content::record;
 
 impl World {
     /// Imports a first file as a node does before the core starts, if this node has one.
     pub(super) fn import(&mut self, node: usize) {
         let source = match (&self.scenario, &self.payload) {
-            (Some(hooks), _) => hooks.import.as_ref(),
+            (Some(hooks), _) => hooks
+                .import
+                .as_ref()
+                .filter(|_| node < self.options.nodes && !self.hosts[node].damaged),
             (None, Some((by, file))) if *by == node && !self.hosts[node].damaged => Some(file),
             (None, _) => None,
         };
@@ -43,6 +47,14 @@ pub(super) fn plain_file(width: u64) -> Vec<u8> {
         plain.extend(number.to_be_bytes());
     }
     plain
+}
+
+/// A stock file with a transaction, so that its seal does not follow the offset map. No root refers to the object.
+pub(super) fn used_plain_file() -> Vec<u8> {
+    const OID: u64 = 1;
+    let record = [&OID.to_be_bytes()[..], &record(OID, b"imported", &[])].concat();
+    let lengths = [record.len() as u64 + 8, record.len() as u64].map(u64::to_be_bytes).concat();
+    [plain_file(1), lengths, record].concat()
 }
 
 /// A copy of another cluster's file: a plain file, its seal, and the epoch starts of masters in these epochs.

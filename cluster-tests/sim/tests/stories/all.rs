@@ -105,6 +105,7 @@ pub fn story_for(mutant: Mutant) -> Option<Story> {
         M::UnaccountedRemoved | M::UnaccountedReplaced => {
             leftovers::a_file_with_a_commit_that_no_node_has_is_set_aside
         }
+        M::ImportedSealMissed => leftovers::a_file_of_an_imported_database_is_no_stranger,
         M::StaleLinkFollowed => leftovers::a_link_that_was_put_back_is_corrected,
         M::HeartbeatUnclamped => extreme_numbers::extreme_numbers_in_heartbeats_overflow_nothing,
         M::WholeHistoryRepeated => new_disks::a_disk_that_waits_for_its_admission_costs_little,

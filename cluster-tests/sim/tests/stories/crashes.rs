@@ -125,6 +125,18 @@ pub const STORIES: &[CrashStory] = &[
         },
     },
     CrashStory {
+        name: "join an imported database",
+        story: |setup| {
+            let cluster = setup.importing_used_file().start_single_node();
+            cluster.commit(2);
+            cluster.begin_crash_points();
+            cluster.add_learner();
+            cluster.commit(2);
+            cluster.wait_for_equal_files();
+            cluster.expect_branches(&["base fetch"]);
+        },
+    },
+    CrashStory {
         name: "Raft log compaction",
         story: |setup| {
             let cluster = setup.compacting_every(COMPACT_EVERY).start_voters(3);

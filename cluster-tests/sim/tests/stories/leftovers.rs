@@ -103,3 +103,22 @@ scenario!(
         require_no_problem(cluster, node);
     }
 );
+
+scenario!(
+    /// The node fetches the base again, beside a file that has the same base.
+    #[seeds(4, may_miss = 0)]
+    fn a_file_of_an_imported_database_is_no_stranger(setup: &mut Setup) {
+        let cluster = setup.importing_used_file().start_single_node();
+        cluster.commit(2);
+        let before_join = cluster.disk_image(1);
+        let learner = cluster.add_learner();
+        cluster.commit(3);
+        cluster.wait_for_equal_files();
+        cluster.kill(learner);
+        cluster.put_link_back(learner, &before_join);
+        cluster.bring_back(learner);
+        cluster.pass(seconds(3));
+        cluster.commit(3);
+        require_no_problem(cluster, learner);
+    }
+);

@@ -1,7 +1,7 @@
 use super::*;
 use crate::pack::{BuildBaseJob, Job};
 use crate::shelf::testing::{commit, get, put};
-use crate::shelf::{rechain, split_transactions};
+use crate::shelf::{adopt, rechain, split_transactions};
 use crate::storage::Disk;
 use crate::storage::mem::MemDisk;
 use crate::types::Generation;
@@ -83,4 +83,27 @@ fn a_file_with_the_same_base_is_compared_too() {
     assert!(!is_contained(&base, &next));
     put(&disk, "whole", &next);
     assert!(is_contained(&Shelf::open(&disk, "whole").unwrap().shelf, &get(&disk, "next")));
+}
+
+#[test]
+fn an_imported_file_is_compared_although_its_seal_does_not_follow_the_offset_map() {
+    let disk = MemDisk::new();
+    let mut packed = Shelf::create(&disk, "own").unwrap();
+    commit(&mut packed, &[(0, b"root", &[])]);
+    let record =
+        [&0u64.to_be_bytes()[..], &0u64.to_be_bytes(), &4u32.to_be_bytes(), b"more"].concat();
+    let lengths = [record.len() as u64 + 8, record.len() as u64].map(u64::to_be_bytes).concat();
+    put(&disk, "own", &[get(&disk, "own"), lengths, record].concat());
+    adopt(&disk, "own").unwrap();
+    let base = get(&disk, "own");
+    let mut own = Shelf::open(&disk, "own").unwrap().shelf;
+    assert_eq!(seal_in(&*own.file()).map(|seal| seal.base_hash), Some(own.base_hash()));
+
+    let shared = commit(&mut own, &[(0, b"shared", &[])]);
+    let copy = get(&disk, "own");
+    commit(&mut own, &[(0, b"last", &[])]);
+    assert!(is_contained(&own, &base) && is_contained(&own, &copy));
+    let longer = get(&disk, "own");
+    own.cut_to(shared).unwrap();
+    assert!(!is_contained(&own, &longer));
 }

@@ -169,6 +169,12 @@ impl Setup {
         self
     }
 
+    /// The first members import a file to which stock Durus has committed.
+    pub fn importing_used_file(&mut self) -> &mut Setup {
+        self.hooks.import = Some(first_files::used_plain_file());
+        self
+    }
+
     /// Raft logs are rewritten after this many entries.
     pub fn compacting_every(&mut self, entries: u64) -> &mut Setup {
         self.options.compact_every = Some(entries);
