@@ -368,6 +368,12 @@ mutants! {
     StoringNotReported: "the master reports that a commit is on its way to the voters' disks", "packmaster 0.8.0";
     SentThroughEachNode: "a proxy that has changed its node asks before it repeats a large commit", "packmaster 0.8.0";
     WaitMaxEndsTransfer: "`wait_max` counts from the last progress of a transfer", "packmaster 0.8.0";
+    AnyCommitIsProgress: "a later commit is no progress for one that waits for something else", "packmaster 0.9.0";
+    AnyPieceIsProgress: "a piece is progress only for a client that waits until its node has it", "packmaster 0.9.0";
+    AnyBacklogIsProgress: "a proxy's link is progress only for requests that have not crossed it", "packmaster 0.9.0";
+    PartsAreNoProgress: "each synced part of a long transaction is progress", "packmaster 0.9.0";
+    SyncHiddenByQueue: "a running sync gets time only for its own bytes before it counts as slow", "packmaster 0.9.0";
+    WritingVoterDropped: "an election beside a witness waits for a voter whose disk writes", "packmaster 0.9.0";
     FetchTimesOutByClock: "a fetch or a repair waits for an answer that is still arriving", "packmaster 0.8.0";
     HelloNotRepeated: "a slave greets its master again when its connection comes up", "packmaster 0.8.0";
     // Copies from nodes that lag.

@@ -124,6 +124,8 @@ pub struct Options {
     pub every_us: Option<u64>,
     /// How long a client waits for an answer before its node disconnects it, in milliseconds.
     pub wait_max_ms: u64,
+    /// The same for proxies. Usually it is so long that no timeout ends a session that hangs.
+    pub proxy_wait_max_ms: u64,
     /// One node starts with another first file, and faults begin before all nodes have the same file.
     pub differing_files: bool,
     /// In this many of 1,000 runs, a long period of low bandwidth follows the faults.
@@ -311,6 +313,7 @@ impl Default for Options {
             favour: Vec::new(),
             every_us: None,
             wait_max_ms: 6000,
+            proxy_wait_max_ms: 3_600_000,
             differing_files: false,
             siege_permille: 150,
             compact_every: None,

@@ -137,6 +137,11 @@ pub enum MasterAnswer {
     /// The commit or the request for a turn waits for the turn of another session. The real answer follows. Only a
     /// request that names a `ClientThread` gets this.
     StillWaiting,
+    /// The receiver's commits make progress, except those of the requests up to `stalled_id`. This answers no request,
+    /// and has the id 0.
+    Progress {
+        stalled_id: u64,
+    },
     /// A root exists, and is committed at this seq or before. 0: no root exists, and no other client is creating one.
     Root(Seq),
     /// The client broke a rule, or the outcome cannot be known: close the connection.

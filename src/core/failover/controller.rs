@@ -24,6 +24,7 @@ pub use super::progress::PromoteRequest;
 use super::progress::{OpeningProgress, PendingPromotion, PromoteStep};
 pub use super::promote::may_promote;
 use super::slow_master::HandoverObstacle;
+use super::speed::is_disk_writing;
 use super::stalls::{self, StallFailoverState};
 pub use super::timing::Timing;
 pub use super::view::ControllerView;
@@ -81,6 +82,8 @@ pub struct Controller {
     /// The fence that `position_reports` answer, and when this leader first saw it.
     current_fence_since: Option<(Epoch, Now)>,
     fence_request_timers: BTreeMap<NodeId, RetryTimer>,
+    /// When the disk of a voter that has not reported was last at work.
+    awaited_disk_wrote_at: Now,
     last_proposal: Option<(Kind, RetryTimer)>,
     pending_promotion: Option<PendingPromotion>,
     /// The present election, until its master opens.
@@ -294,7 +297,15 @@ impl Controller {
         if waited_ms < limit_ms && fence.target.filter(is_promoted).iter().any(is_expected) {
             return;
         }
-        let is_final = !is_any_awaited || waited_ms >= limit_ms;
+        // A voter reports when its disk has written all that it has taken. Beside a witness it would be dropped first.
+        let is_writing =
+            |voter: &NodeId| awaited(voter) && view.heartbeat(*voter).is_some_and(is_disk_writing);
+        if view.state.may_shrink() && voters.iter().any(is_writing) && !mutant!(WritingVoterDropped)
+        {
+            self.awaited_disk_wrote_at = view.now;
+        }
+        let is_final = !is_any_awaited
+            || waited_ms.min(view.now.since_ms(self.awaited_disk_wrote_at)) >= limit_ms;
         let verdict = election::decide_election(view.state, fence, &reports, is_final);
         if !left_out.is_empty() && !matches!(verdict, ElectionOutcome::Elect(_)) {
             return;

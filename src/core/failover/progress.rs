@@ -147,6 +147,8 @@ struct PromoteTargetLag {
     missing_bytes: u64,
     /// The end of all data that the target has, including incomplete transactions.
     received_end_offset: u64,
+    /// Grows when data reaches the target, and again when its disk stores that data.
+    moved_bytes: u64,
     master_end_offset: u64,
 }
 
@@ -207,7 +209,7 @@ impl PendingPromotion {
                 "{name} lacks {gap} of the master's file and cannot catch up: {rates}"
             ));
         }
-        let transferred_bytes = distance.map_or(0, |distance| distance.received_end_offset);
+        let transferred_bytes = distance.map_or(0, |distance| distance.moved_bytes);
         let is_new = self.catch_up_progress.is_none();
         let first = LastProgress { transferred_bytes, progressed_at: view.now };
         let progress = self.catch_up_progress.get_or_insert(first);
@@ -253,7 +255,11 @@ impl PromoteTargetLag {
         let master_end_offset = ours.file_bytes.max(to.tip.offset);
         Some(PromoteTargetLag {
             missing_bytes: master_end_offset.saturating_sub(there),
-            received_end_offset: there.saturating_add(theirs.incoming_bytes),
+            received_end_offset: there + theirs.incoming_bytes.max(theirs.partly_stored_bytes),
+            moved_bytes: theirs.file_bytes
+                + theirs.incoming_bytes
+                + there
+                + theirs.partly_stored_bytes,
             master_end_offset,
         })
     }

@@ -5,7 +5,7 @@
 //! slow is waited for. A step of an election needs a majority, so the speed of the fastest majority counts: one slow
 //! node of three makes nobody wait for it. Beside a witness, a slow data node does count.
 
-use packmaster_proto::control::NodeSpeed;
+use packmaster_proto::control::{Beat, NodeSpeed};
 use serde::{Deserialize, Serialize};
 
 use super::health::PeerHealthTable;
@@ -108,6 +108,14 @@ impl ClusterSpeed {
     }
 }
 
+/// Whether the sender of this heartbeat has transactions for its disk, and the disk works on them.
+pub fn is_disk_writing(beat: &Beat) -> bool {
+    let durable = beat.position.as_ref().and_then(|position| position.tip.as_ref());
+    durable.is_some_and(|tip| tip.seq < beat.written_seq)
+        && beat.failing.is_empty()
+        && beat.speed.is_none_or(|speed| speed.sync_ms < HANGING_SYNC_MS)
+}
+
 /// What a node reports in its heartbeats. None if its disk and its links are fast.
 pub fn speed_report_if_slow(sync_ms: u64, round_trip_ms: u64) -> Option<NodeSpeed> {
     let is_fast = sync_ms.max(round_trip_ms) < REPORTED_LATENCY_MS_MIN;
@@ -135,8 +143,6 @@ impl RecentDuration {
 
 #[cfg(test)]
 mod tests {
-    use packmaster_proto::control::Beat;
-
     use super::*;
 
     const VOTERS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];

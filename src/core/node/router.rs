@@ -38,6 +38,7 @@ use super::handlers::scrub::ScrubScheduler;
 use super::handlers::{admin, copies, heartbeats};
 use crate::admin::dispatch::{AdminHandlerKind as Handler, handler_of};
 use crate::delays::RetryTimer;
+use crate::durus::progress::Moving;
 use crate::node::state::{
     Action, BadMessage, Context, DiskTaskPurpose, Event, HandlerResult, IgnoreReason, Input,
     JobPurpose, LoopbackMessage, PollTiming, archive, consensus, jobs, local_file, loss_signs,
@@ -619,7 +620,7 @@ impl Core {
                 let before = piece_bytes(cx);
                 let outcome = self.role.on_append(from, append, cx);
                 if piece_bytes(cx) > before {
-                    self.clients.on_commit_progress(cx);
+                    self.clients.on_transfer_progress(Moving::Transaction, cx);
                 }
                 outcome
             }

@@ -43,7 +43,7 @@ impl Proxy {
         match message.kind {
             Some(Kind::Pong(pong)) => {
                 if self.nodes.on_pong(link, pong, self.now) {
-                    self.on_transfer_progress(Moving::Link);
+                    self.on_backlog_moved();
                 }
                 if self.nodes.wants_activity_statistics() {
                     self.enrollment.sessions.start_counting_activity();
@@ -77,8 +77,14 @@ impl Proxy {
 
     fn on_followed_node_data(&mut self, is_part: bool) {
         if self.nodes.on_followed_node_data(is_part, self.now) {
-            self.on_transfer_progress(Moving::Link);
+            self.on_backlog_moved();
         }
+    }
+
+    fn on_backlog_moved(&mut self) {
+        self.on_transfer_progress(Moving::Link {
+            crossed_until_us: self.nodes.received_until_us(),
+        });
     }
 
     fn on_followed_node_message(&mut self, kind: Kind) -> Result<(), LinkError> {
@@ -105,9 +111,9 @@ impl Proxy {
                     self.nodes.awaited_answers.on_request_held_by_master();
                 }
                 self.enrollment.requests.note_progress(&reply, self.now);
-                if reply.is_progress_notice() {
+                if let MasterAnswer::Progress { stalled_id } = reply.answer {
                     self.nodes.on_progress_notice(self.now);
-                    self.on_transfer_progress(Moving::Commit);
+                    self.on_transfer_progress(Moving::Commits { stalled_id });
                 }
                 self.on_master_reply(reply);
             }
@@ -289,7 +295,14 @@ impl Proxy {
             let boot = *id;
             let incarnation = self.incarnation;
             let bytes_max = self.setup.sent_again_bytes_max;
-            for (id, ask) in requests.take_due(epoch, true, bytes_max, sessions, self.now) {
+            let due = requests.take_due(epoch, true, bytes_max, sessions, self.now);
+            for (id, ask) in &due {
+                // A short commit is repeated with its records, and a long one only by its id.
+                if matches!(ask, RequestToMaster::Commit(commit) if commit.bytes() > bytes_max) {
+                    sessions.on_link_needed_again(*id, self.now);
+                }
+            }
+            for (id, ask) in due {
                 let request = RequestEnvelope { epoch, boot, incarnation, id, ask };
                 if request.ask != RequestToMaster::Sync || !self.start_sync_confirmation(&request) {
                     self.forward_to_master(link, request);
@@ -392,7 +405,10 @@ impl Proxy {
             reply.answer
             && seq > sessions.newest_visible_seq()
         {
-            replies_ahead_of_feed.insert(reply.id, (seq, reply));
+            let id = reply.id;
+            if replies_ahead_of_feed.insert(id, (seq, reply)).is_none() {
+                sessions.on_link_needed_again(id, self.now);
+            }
             return;
         }
         let ReplyEnvelope { epoch, id, answer, .. } = reply;

@@ -116,6 +116,8 @@ pub struct FollowerProgress {
     transfer_counter: TransferredBytesCounter,
     /// When `transfer_counter` has last grown.
     last_received_at: Option<Now>,
+    /// The parts of long transactions that the slave's disk has stored before the slave could acknowledge them.
+    stored_parts_counter: TransferredBytesCounter,
 }
 
 impl FollowerProgress {
@@ -136,6 +138,7 @@ impl FollowerProgress {
             last_progress_at: now,
             transfer_counter: TransferredBytesCounter::default(),
             last_received_at: None,
+            stored_parts_counter: TransferredBytesCounter::default(),
         }
     }
 
@@ -183,8 +186,15 @@ impl FollowerProgress {
         self.piecewise_send.is_some() || self.unacked_final_piece.is_some()
     }
 
+    /// Grows whenever data reaches the slave, or its disk.
     pub fn transferred_bytes(&self) -> u64 {
-        self.transfer_counter.total_bytes()
+        self.transfer_counter.total_bytes() + self.stored_parts_counter.total_bytes()
+    }
+
+    /// The slave's disk has so many bytes after the end of its last durable transaction.
+    pub fn on_parts_stored(&mut self, durable_offset: u64, bytes: u64) {
+        self.stored_parts_counter.record_position(durable_offset);
+        self.stored_parts_counter.record_position(durable_offset + bytes);
     }
 
     /// Whether the slave has acknowledged new data so recently that the next acknowledgement is not late yet.
@@ -433,6 +443,7 @@ impl FollowerProgress {
             _ => None,
         };
         self.transfer_counter.reset_position();
+        self.stored_parts_counter.reset_position();
         self.probe_from(common, last_probe);
         true
     }

@@ -39,14 +39,6 @@ pub struct ReplyEnvelope {
     pub answer: MasterAnswer,
 }
 
-impl ReplyEnvelope {
-    /// Whether the master says that the receiver's commits make progress. No request has the id 0, so earlier versions
-    /// ignore such a reply, except that a proxy stays with its node.
-    pub(crate) fn is_progress_notice(&self) -> bool {
-        self.id == 0 && self.answer == MasterAnswer::StillWaiting
-    }
-}
-
 pub(crate) fn encode_request(request: RequestEnvelope) -> pb::ClientRequest {
     let RequestEnvelope { epoch, boot, incarnation, id, ask } = request;
     let ask = match ask {
@@ -248,6 +240,8 @@ fn decode_commit(commit: pb::Commit) -> Result<ForwardedCommit, WireError> {
 pub(crate) fn encode_reply(reply: ReplyEnvelope) -> pb::ClientReply {
     let ReplyEnvelope { epoch, boot, id, answer } = reply;
     let copy = if let MasterAnswer::SendRecords { copy } = answer { copy } else { 0 };
+    let stalled_id =
+        if let MasterAnswer::Progress { stalled_id } = answer { stalled_id } else { 0 };
     let tail = match &answer {
         MasterAnswer::Turn(TurnGrant { tail: Some(tail), .. }) => {
             Some(pb::Tail { epoch: tail.epoch.0, oids: encode_oid_set(&tail.oids) })
@@ -273,7 +267,7 @@ pub(crate) fn encode_reply(reply: ReplyEnvelope) -> pb::ClientReply {
         MasterAnswer::SendRecords { .. } => PbAnswer::SendRecords(true),
         MasterAnswer::Oids(oids) => PbAnswer::Oids(pb::OidGrant { oids: numbers(oids) }),
         MasterAnswer::Turn(grant) => PbAnswer::ReservedSeq(grant.seq.0),
-        MasterAnswer::StillWaiting => PbAnswer::StillWaiting(true),
+        MasterAnswer::StillWaiting | MasterAnswer::Progress { .. } => PbAnswer::StillWaiting(true),
         MasterAnswer::Root(seq) => PbAnswer::RootSeq(seq.0),
         MasterAnswer::Refused(why) => PbAnswer::Refused(why),
         MasterAnswer::RegisterFirst => PbAnswer::RegisterFirst(true),
@@ -288,6 +282,7 @@ pub(crate) fn encode_reply(reply: ReplyEnvelope) -> pb::ClientReply {
         tail,
         is_turn_declined,
         is_for_transfer,
+        stalled_id,
     }
 }
 
@@ -315,6 +310,9 @@ pub fn decode_reply(reply: pb::ClientReply) -> Result<ReplyEnvelope, WireError> 
             is_declined: reply.is_turn_declined,
             is_for_transfer: reply.is_for_transfer,
         }),
+        PbAnswer::StillWaiting(_) if reply.id == 0 => {
+            MasterAnswer::Progress { stalled_id: reply.stalled_id }
+        }
         PbAnswer::StillWaiting(_) => MasterAnswer::StillWaiting,
         PbAnswer::RootSeq(seq) => MasterAnswer::Root(Seq(seq)),
         PbAnswer::Refused(why) => MasterAnswer::Refused(why),

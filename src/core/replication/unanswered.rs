@@ -166,11 +166,12 @@ impl PendingMasterRequests {
 
     /// To be called for each reply of the master, whether it is awaited or not.
     pub fn note_progress(&mut self, reply: &ReplyEnvelope, now: Now) {
-        let is_outcome =
-            matches!(reply.answer, MasterAnswer::Committed(_) | MasterAnswer::Conflict { .. });
-        if is_outcome || reply.is_progress_notice() {
-            self.last_progress = Some((reply.id, now));
-        }
+        let ahead = match reply.answer {
+            MasterAnswer::Committed(_) | MasterAnswer::Conflict { .. } => reply.id,
+            MasterAnswer::Progress { stalled_id } => stalled_id,
+            _ => return,
+        };
+        self.last_progress = Some((ahead, now));
     }
 
     pub fn set_may_have_unsent(&mut self) {

@@ -178,9 +178,9 @@ impl World {
             id: BootId(self.rng.number()),
             name: format!("p{proxy}"),
             nodes: (0..self.hosts.len()).map(|node| self.member(node).peer).collect(),
-            // No timeout may end a session that hangs.
+            // No timeout may end a session that hangs, unless a story is about that.
             limits: Limits {
-                wait_max_ms: 3_600_000,
+                wait_max_ms: self.options.proxy_wait_max_ms,
                 command_max_ms: 3_600_000,
                 ..Limits::default()
             },
@@ -509,6 +509,12 @@ impl World {
             }
             () if reason.contains("has a memory limit") && self.is_commit_oversized(client) => {
                 "commit too large"
+            }
+            // A story that sets this limit checks by itself who may exceed it.
+            () if reason.contains("(limits.wait_max)")
+                && self.options.proxy_wait_max_ms == self.options.wait_max_ms =>
+            {
+                "proxy's client has waited too long"
             }
             () => panic!(
                 "violated ClientsStay: p{proxy} disconnects c{}: {reason}",

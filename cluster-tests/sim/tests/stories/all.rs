@@ -106,6 +106,19 @@ pub fn story_for(mutant: Mutant) -> Option<Story> {
             leftovers::a_file_with_a_commit_that_no_node_has_is_set_aside
         }
         M::ImportedSealMissed => leftovers::a_file_of_an_imported_database_is_no_stranger,
+        M::AnyPieceIsProgress => {
+            transfers::uploads_at_the_master_give_no_time_to_a_commit_at_a_slave
+        }
+        M::AnyCommitIsProgress => {
+            transfers::uploads_give_no_time_to_an_earlier_commit_at_the_same_node
+        }
+        M::AnyBacklogIsProgress => {
+            transfers::uploads_give_no_time_to_an_earlier_commit_at_the_same_proxy
+        }
+        M::PartsAreNoProgress | M::SyncHiddenByQueue => {
+            transfers::a_slave_that_writes_a_long_commit_is_not_dropped
+        }
+        M::WritingVoterDropped => transfers::an_election_does_not_drop_a_slave_that_writes,
         M::StaleLinkFollowed => leftovers::a_link_that_was_put_back_is_corrected,
         M::HeartbeatUnclamped => extreme_numbers::extreme_numbers_in_heartbeats_overflow_nothing,
         M::WholeHistoryRepeated => new_disks::a_disk_that_waits_for_its_admission_costs_little,

@@ -1,8 +1,10 @@
 //! Data needs much longer for its way than any time limit, and keeps moving.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use packmaster_proto::control::peer_message::Kind;
+use packmaster_sim::client::COUNTERS;
 use packmaster_sim::physics::{SCALE, mb};
 use packmaster_sim::scenario::{MessageKind, Scenario, Setup, millis, seconds};
 use packmaster_sim::switches::Part;
@@ -14,6 +16,7 @@ const NODE_OF_PROXY: usize = 0;
 /// At `SLOW`, this takes 10 s.
 const LARGE_BYTES: usize = 10_000_000 / SCALE as usize;
 const SLOW: u64 = mb(1);
+const WAIT_MAX: Duration = seconds(4);
 
 scenario!(
     #[seeds(3, may_miss = 0)]
@@ -117,6 +120,137 @@ scenario!(
         );
     }
 );
+
+scenario!(
+    #[seeds(2, may_miss = 0)]
+    fn uploads_at_the_master_give_no_time_to_a_commit_at_a_slave(setup: &mut Setup) {
+        let (cluster, [master, slave]) = start_waiting_for_all(setup);
+        cluster.slow_down(master, Part::Uplink, 2 * SLOW);
+        require_timeout_beside_uploads(cluster, slave, master);
+    }
+);
+
+scenario!(
+    #[seeds(2, may_miss = 0)]
+    fn uploads_give_no_time_to_an_earlier_commit_at_the_same_node(setup: &mut Setup) {
+        let (cluster, [_, slave]) = start_waiting_for_all(setup);
+        cluster.slow_down(slave, Part::Uplink, 2 * SLOW);
+        require_timeout_beside_uploads(cluster, slave, slave);
+    }
+);
+
+scenario!(
+    #[seeds(2, may_miss = 0)]
+    fn uploads_give_no_time_to_an_earlier_commit_at_the_same_proxy(setup: &mut Setup) {
+        let (cluster, _) = start_waiting_for_all(setup);
+        cluster.slow_down(PROXY, Part::Uplink, 2 * SLOW);
+        require_timeout_beside_uploads(cluster, PROXY, PROXY);
+    }
+);
+
+scenario!(
+    #[seeds(2, may_miss = 0)]
+    fn a_client_waits_while_its_commit_crosses_the_link_of_its_proxy(setup: &mut Setup) {
+        let (cluster, client) = start_with_proxy_at_slave(setup.with_wait_limit(WAIT_MAX));
+        cluster.slow_down(PROXY, Part::Uplink, SLOW);
+        store_once(cluster, client);
+    }
+);
+
+scenario!(
+    /// The slave needs 17 s, and acknowledges nothing meanwhile.
+    #[seeds(3, may_miss = 0)]
+    fn a_slave_that_writes_a_long_commit_is_not_dropped(setup: &mut Setup) {
+        let (cluster, [master, _]) = start_slow_write_beside_witness(setup);
+        let elections = cluster.elections();
+        cluster.wait_for_client(master);
+        cluster.require(
+            cluster.elections() == elections,
+            "violated ProgressIsPatience: a slave that writes is dropped",
+        );
+        cluster.end_slowdowns();
+    }
+);
+
+scenario!(
+    #[seeds(3, may_miss = 0)]
+    fn an_election_does_not_drop_a_slave_that_writes(setup: &mut Setup) {
+        let (cluster, [master, slave]) = start_slow_write_beside_witness(setup);
+        cluster.wait_for_stored_commit(master);
+        cluster.pass(millis(800));
+        let elections = cluster.elections();
+        cluster.kill_for(master, millis(10));
+        cluster.pass(seconds(22));
+        cluster.expect(
+            "the slave has the commit",
+            cluster.last_seq(slave) == cluster.last_seq(master),
+        );
+        cluster.require(
+            cluster.elections() == elections + 1,
+            "violated ProgressIsPatience: a slave that writes is dropped, and has to be admitted again",
+        );
+        cluster.end_slowdowns();
+    }
+);
+
+scenario!(
+    #[seeds(3, may_miss = 0)]
+    fn a_slave_whose_disk_stops_in_a_long_commit_is_dropped(setup: &mut Setup) {
+        let (cluster, [master, slave]) = start_slow_write_beside_witness(setup);
+        cluster.wait_for_stored_commit(master);
+        cluster.pass(seconds(2));
+        cluster.slow_down_disk(slave, 1_000_000);
+        let commits = cluster.client(master).commits_here;
+        let has_ended = cluster
+            .happens_within(seconds(10), |cluster| cluster.client(master).commits_here > commits);
+        cluster.require(has_ended, "violated Liveness: commits wait for a disk that hangs");
+        cluster.kill_for(slave, millis(10));
+        cluster.end_slowdowns();
+    }
+);
+
+/// Returns the master, whose client has begun a commit of 11 MB, and the slave, whose disk needs 1.5 s for each part.
+fn start_slow_write_beside_witness(setup: &mut Setup) -> (&mut Scenario, [usize; 2]) {
+    let cluster = setup.with_speeds().with_witness().with_shipped_wait_limit().start_voters(NODES);
+    cluster.commit(3);
+    let master = cluster.master();
+    let slave = 1 - master;
+    cluster.commit_through(master, 1);
+    cluster.pass(seconds(2));
+    cluster.slow_down(slave, Part::Disk, SLOW * 2 / 3);
+    cluster.begin_large_commit(master, 0, mb(11) as usize);
+    (cluster, [master, slave])
+}
+
+/// Durability is `all`, and one voter is down. Returns the master and the other slave.
+fn start_waiting_for_all(setup: &mut Setup) -> (&mut Scenario, [usize; 2]) {
+    let cluster = setup.with_speeds().with_proxy().with_wait_limit(WAIT_MAX).start_voters(NODES);
+    cluster.commit(3);
+    cluster.set_durability_all();
+    let [master, slave, down] = cluster.master_and_slaves();
+    cluster.kill(down);
+    cluster.pass(seconds(2));
+    (cluster, [master, slave])
+}
+
+/// A short commit is stored wherever it can be. Then other clients begin uploads, which take 2 s each.
+fn require_timeout_beside_uploads(cluster: &mut Scenario, host: usize, host_of_uploads: usize) {
+    let client = cluster.add_client(host);
+    cluster.begin_large_commit(client, 0, 0);
+    cluster.wait_for_stored_commit(client);
+    let commit = cluster.client(client).awaits_commit();
+    for counter in 1..COUNTERS {
+        let uploader = cluster.add_client(host_of_uploads);
+        cluster.begin_large_commit(uploader, counter, mb(4) as usize);
+        cluster.pass(seconds(2));
+    }
+    cluster.require(
+        cluster.client(client).awaits_commit() != commit,
+        "violated WaitEnds: the uploads of other clients keep a commit waiting",
+    );
+    cluster.end_slowdowns();
+    (0..NODES).for_each(|node| cluster.bring_back(node));
+}
 
 /// Returns a client of the proxy that has committed before.
 fn start_with_proxy_at_slave(setup: &mut Setup) -> (&mut Scenario, usize) {

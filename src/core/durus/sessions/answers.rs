@@ -42,8 +42,10 @@ impl Sessions {
             MasterAnswer::StillWaiting => self.on_still_waiting(id, out),
             MasterAnswer::Root(seq) => self.on_first_root_answer(id, *seq, now, view, out),
             MasterAnswer::Refused(why) => self.on_request_refused(id, why, out),
-            MasterAnswer::SendRecords { .. } | MasterAnswer::RegisterFirst | MasterAnswer::Done => {
-            }
+            MasterAnswer::SendRecords { .. }
+            | MasterAnswer::Progress { .. }
+            | MasterAnswer::RegisterFirst
+            | MasterAnswer::Done => {}
         }
     }
 
@@ -59,6 +61,7 @@ impl Sessions {
         if !self.sync_rounds.is_running(id) {
             return;
         }
+        self.transfer_progress.on_sync_answered(now);
         for waiter in self.sync_rounds.end_up_to(id) {
             match waiter {
                 CommittedSeqWaiter::Start(conn) => {

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::wait_state::{CommandToRepeat, CommitInFlight, WaitState};
+use crate::durus::progress::WaitProgress;
 use crate::types::{ConnId, Now, Seq};
 
 /// What one session waits for.
@@ -15,6 +16,7 @@ use crate::types::{ConnId, Now, Seq};
 pub(in crate::durus) struct Stage {
     wait: Option<WaitState>,
     since: Now,
+    progress: WaitProgress,
     timeout_due_us: Option<u64>,
 }
 
@@ -40,6 +42,15 @@ impl Stage {
 
     pub fn count_wait_from(&mut self, since: Now) {
         self.since = since;
+        self.progress = WaitProgress::at(since);
+    }
+
+    pub fn progress(&self) -> WaitProgress {
+        self.progress
+    }
+
+    pub fn set_progress(&mut self, progress: WaitProgress) {
+        self.progress = progress;
     }
 
     pub fn is_timed_out(&self, now: Now) -> bool {
@@ -77,7 +88,7 @@ impl Waiters {
 
     pub fn begin_wait(&mut self, conn: ConnId, stage: &mut Stage, wait: WaitState, now: Now) {
         self.change_stage(conn, stage, Some(wait));
-        stage.since = now;
+        stage.count_wait_from(now);
     }
 
     pub fn end_wait(&mut self, conn: ConnId, stage: &mut Stage) -> Option<WaitState> {

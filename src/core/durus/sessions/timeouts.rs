@@ -78,10 +78,7 @@ impl Sessions {
             }
             // No timeout: this delay is caused by this node.
             _ if session.is_waiting_for_work_share() => None,
-            (Some(state), _) => {
-                let from = self.transfer_progress.counted_from(session.stage.since(), state);
-                Some((from, self.limits.wait_max_ms))
-            }
+            (Some(_), _) => Some((session.stage.progress().moved_at, self.limits.wait_max_ms)),
             // No timeout before the client has received all that it was sent. The shell watches that.
             (None, true) if session.draining.is_some() => None,
             (None, true) => Some((session.awaiting_input_since(), self.limits.command_max_ms)),

@@ -245,6 +245,20 @@ fn a_target_that_lacks_much_catches_up_first() {
 }
 
 #[test]
+fn a_promote_waits_while_its_target_writes_a_long_transaction() {
+    let mut fixture = open();
+    fixture.heartbeat_mut(2).position = position(8, 10 << 20);
+    fixture.set_needs_ms(2, 3000);
+    ask(&mut fixture, 2);
+    fixture.decide();
+    for _ in 0..10 {
+        fixture.advance_us(2_000_000);
+        fixture.heartbeat_mut(2).partly_stored_bytes += 3 << 20;
+        assert_eq!(fixture.decide(), []);
+    }
+}
+
+#[test]
 fn a_promote_without_progress_is_cancelled_and_the_master_continues() {
     let mut fixture = open();
     fixture.heartbeat_mut(2).position = position(8, 10 << 20);

@@ -308,6 +308,7 @@ pub fn base_heartbeat(cx: &Context) -> Beat {
         written_seq: shelf.tip().seq.0,
         committed_seq: cx.file.committed().0,
         incoming_bytes: cx.file.incoming_progress().map_or(0, |(_, bytes)| bytes),
+        partly_stored_bytes: local_file::stored_bytes(cx) - cx.file.durable().offset,
         seal_seq: shelf.cut().0,
         blank: shelf.is_blank(),
         file_bytes: shelf.tip().offset,

@@ -5,11 +5,21 @@ use packmaster_proto::control::NodeSpeed;
 use crate::failover::speed::{self, ClusterSpeed, Steps};
 use crate::node::state::Context;
 use crate::raft::SYNCS_PER_RECORD;
+use crate::storage::batch::first_batch_bytes;
 
 /// What this node reports in its heartbeats.
 pub fn own_node_speed(cx: &Context) -> Option<NodeSpeed> {
     let record_ms = cx.raft.pending_write_since().map_or(0, |since| cx.now.since_ms(since));
-    let task_ms = cx.tasks.oldest_task_overdue_ms(cx.now, cx.setup.timing.disk_bytes_per_s_min);
+    let batch_bytes = if !mutant!(SyncHiddenByQueue) {
+        first_batch_bytes(cx.setup.pacing.piece_max)
+    } else {
+        u64::MAX
+    };
+    let task_ms = cx.tasks.running_batch_overdue_ms(
+        cx.now,
+        batch_bytes,
+        cx.setup.timing.disk_bytes_per_s_min,
+    );
     let sync_ms = cx.tasks.recent_fsync_ms(cx.now).max(record_ms / SYNCS_PER_RECORD).max(task_ms);
     speed::speed_report_if_slow(sync_ms, cx.peers.health().master_round_trip_ms(cx.now))
 }

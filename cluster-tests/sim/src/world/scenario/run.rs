@@ -137,6 +137,7 @@ impl Setup {
 
     pub fn with_wait_limit(&mut self, limit: Duration) -> &mut Setup {
         self.options.wait_max_ms = limit.as_millis() as u64;
+        self.options.proxy_wait_max_ms = self.options.wait_max_ms;
         self
     }
 

@@ -13,7 +13,8 @@ use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::replication as pb;
 
 use crate::control::State;
-use crate::durus::{self, CommitChecker, ReadError, SessionAction, UncommittedTail};
+use crate::durus::progress::Moving;
+use crate::durus::{self, CommitChecker, MasterAnswer, ReadError, SessionAction, UncommittedTail};
 use crate::node::handlers::clients::DurusClientHandler;
 use crate::node::state::{
     Act, Action, Context, DamagedBlockTable, HandlerResult, Input, local_file, members, memory,
@@ -235,10 +236,9 @@ impl DurusClientHandler {
         }
     }
 
-    /// A commit is moving to the master or the voters, or back to this node, which answers only when it has it.
-    pub fn on_commit_progress(&mut self, cx: &mut Context) {
+    pub fn on_transfer_progress(&mut self, moving: Moving, cx: &mut Context) {
         self.call_sessions(cx, |sessions, now, out| {
-            sessions.on_transfer_progress(durus::progress::Moving::Commit, now, out)
+            sessions.on_transfer_progress(moving, now, out)
         });
     }
 
@@ -407,8 +407,8 @@ impl DurusClientHandler {
     /// Handles the master's answer to a request. Late and implausible answers are ignored, and the request is repeated.
     pub fn on_master_reply(&mut self, from: NodeId, reply: ReplyEnvelope, cx: &mut Context) {
         self.master_requests.note_progress(&reply, cx.now);
-        if reply.is_progress_notice() {
-            self.on_commit_progress(cx);
+        if let MasterAnswer::Progress { stalled_id } = reply.answer {
+            self.on_transfer_progress(Moving::Commits { stalled_id }, cx);
         }
         let ReplyEnvelope { epoch, boot, id, answer } = reply;
         if boot != cx.setup.boot

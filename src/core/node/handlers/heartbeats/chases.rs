@@ -77,7 +77,7 @@ impl Chases {
         let may_follow = voter::may(Act::TakeAppend, cx) && !members::is_witness(cx);
         let goal = peers::catch_up_goal(cx).filter(|_| may_follow);
         let disk = DiskProgress {
-            stored_bytes: own.file_bytes.saturating_sub(cx.tasks.pending_write_bytes()),
+            stored_bytes: local_file::stored_bytes(cx),
             step_bytes: first_batch_bytes(cx.setup.pacing.piece_max),
         };
         self.catch_up.observe(own, Some(disk), goal.map(|goal| goal.max(Goal::of(own))), cx.now);

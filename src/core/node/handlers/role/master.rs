@@ -242,10 +242,12 @@ impl Master {
         match &mut self.phase {
             Phase::Elected(_) => {}
             Phase::Starting(Starting { replicator, .. }) => {
+                replicator.note_stored_parts(cx);
                 self.voters.update_lagging_slaves(replicator, cx);
                 replicator.send_appends_to_slaves(cx);
             }
             Phase::Open(open) => {
+                open.replicator_mut().note_stored_parts(cx);
                 self.voters.update_lagging_slaves(open.replicator(), cx);
                 open.poll(cx);
             }
@@ -293,7 +295,7 @@ impl Master {
         if !self.is_open() {
             let incoming = cx.file.incoming_progress().map_or(0, |(_, bytes)| bytes);
             self.bytes_fetched_to_open
-                .record_position(cx.file.tip().offset + cx.file.durable().offset + incoming);
+                .record_position(cx.file.tip().offset + local_file::stored_bytes(cx) + incoming);
         }
     }
 

@@ -120,7 +120,12 @@ impl PendingDiskTasks {
     /// How long the disk has been working on the oldest task, minus the time that a slow disk needs for all the bytes
     /// it was given.
     pub fn oldest_task_overdue_ms(&self, now: Now, bytes_per_s_min: u64) -> u64 {
-        let bytes_ms = self.pending_write_bytes * 1000 / bytes_per_s_min.max(1);
+        self.running_batch_overdue_ms(now, self.pending_write_bytes, bytes_per_s_min)
+    }
+
+    /// The same if the batch on which the disk works has at most `bytes_max`.
+    pub fn running_batch_overdue_ms(&self, now: Now, bytes_max: u64, bytes_per_s_min: u64) -> u64 {
+        let bytes_ms = self.pending_write_bytes.min(bytes_max) * 1000 / bytes_per_s_min.max(1);
         let Some((_, oldest)) = self.unfinished.first_key_value() else { return 0 };
         let took_ms = now.since_ms(oldest.queued_at).min(now.since_ms(self.last_task_end_time));
         took_ms.saturating_sub(bytes_ms)
@@ -234,6 +239,12 @@ pub fn write_appended(mut offset: u64, mut bytes: Bytes, cx: &mut Context) {
     }
     let work = DiskTask::Append { file, offset, bytes, note_for: Some(generation) };
     cx.queue_task(DiskTaskPurpose::Append { generation, tip }, work);
+}
+
+/// How much of the current file is on the disk, with the finished parts of a long append.
+pub fn stored_bytes(cx: &Context) -> u64 {
+    let stored = cx.file.tip().offset.saturating_sub(cx.tasks.pending_write_bytes);
+    stored.max(cx.file.durable.offset)
 }
 
 /// Syncs the record of how far the file is synced, at most once per `NOTE_SYNCED_MS`. Each append notes its end there,

@@ -41,6 +41,11 @@ impl CommitAnswers {
         self.await_transaction(cx.file.tip().seq.next(), asker);
     }
 
+    /// The appended commits whose clients wait, oldest first.
+    pub fn unacknowledged(&self) -> impl Iterator<Item = (Seq, RequestKey)> {
+        self.unacknowledged.iter().map(|(seq, asker)| (*seq, *asker))
+    }
+
     pub fn answer_acknowledged_commits(&mut self, cx: &mut Context) {
         let done = |(seq, asker): &(&Seq, &RequestKey)| **seq <= ack_limit_for_requester(asker, cx);
         let done = self.unacknowledged.range(..=seq_visible_on_master(cx)).filter(done);

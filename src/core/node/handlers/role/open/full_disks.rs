@@ -110,6 +110,10 @@ impl CommitSpace {
         self.waiting.iter().any(|waiting| waiting.request_key == *asker)
     }
 
+    pub fn waiting_requests(&self) -> impl Iterator<Item = RequestKey> {
+        self.waiting.iter().map(|waiting| waiting.request_key)
+    }
+
     pub fn waiting_bytes(&self) -> u64 {
         self.waiting.iter().map(|waiting| waiting.commit.bytes()).sum()
     }

@@ -1,12 +1,14 @@
 //! Tells nodes and proxies that their commits make progress, so that none of their time limits needs to assume a speed.
 //!
-//! Only the master sees that a long commit is still arriving from a slave, or is on its way to the voters' disks.
+//! Only the master sees that a long commit is still arriving from a slave, or is on its way to the voters' disks. And
+//! only the master sees that another commit of the same sender waits for something else, such as a voter that is down.
 
 use packmaster_proto::replication::Arrival;
 
 use super::OpenMaster;
 use super::asker::{RequestKey, send_answer};
 use crate::durus::MasterAnswer;
+use crate::failover::speed::is_disk_writing;
 use crate::node::state::{Context, local_file, memory};
 use crate::types::{NodeId, Seq};
 
@@ -18,7 +20,7 @@ impl OpenMaster {
             self.held.on_arrival_from_slave(from, arrival, cx.now);
         }
         if !mutant!(RelayedUploadNotReported) {
-            self.registered.senders_through(from).for_each(|sender| send_notice(sender, cx));
+            self.registered.senders_through(from).for_each(|sender| self.send_notice(sender, cx));
         }
     }
 
@@ -30,10 +32,8 @@ impl OpenMaster {
         cx: &mut Context,
     ) {
         self.answers.await_transaction(seq, asker);
-        let is_storing =
-            self.replicator.acks().voters_lacking(seq).any(|voter| self.is_storing(voter, cx));
-        if is_storing && !mutant!(StoringNotReported) {
-            send_notice(asker, cx);
+        if self.is_being_stored(seq, cx) && !mutant!(StoringNotReported) {
+            self.send_notice(asker, cx);
         }
     }
 
@@ -41,8 +41,23 @@ impl OpenMaster {
     pub(super) fn on_held_commit_repeated(&self, asker: RequestKey, cx: &mut Context) {
         self.held.answer_still_held(asker, cx);
         if memory::is_disk_queue_full(cx) && self.is_storing(cx.setup.id, cx) {
-            send_notice(asker, cx);
+            self.send_notice(asker, cx);
         }
+    }
+
+    fn send_notice(&self, to: RequestKey, cx: &mut Context) {
+        // A voter that lacks a transaction also lacks the later ones, so those that nobody stores come first.
+        let appended =
+            self.answers.unacknowledged().take_while(|(seq, _)| !self.is_being_stored(*seq, cx));
+        let stalled = appended.map(|(_, asker)| asker).chain(self.commit_space.waiting_requests());
+        let of_sender = stalled
+            .filter(|asker| asker.session_host() == to.session_host() && asker.boot == to.boot);
+        let stalled_id = of_sender.map(|asker| asker.request_id).max().unwrap_or(0);
+        send_answer(RequestKey { request_id: 0, ..to }, MasterAnswer::Progress { stalled_id }, cx);
+    }
+
+    fn is_being_stored(&self, seq: Seq, cx: &Context) -> bool {
+        self.replicator.acks().voters_lacking(seq).any(|voter| self.is_storing(voter, cx))
     }
 
     /// Whether transactions are reaching this voter, or its disk is writing them and is not stuck.
@@ -52,16 +67,7 @@ impl OpenMaster {
         }
         let follower = self.replicator.followers().get(&voter);
         let beat = cx.peers.health().recent_heartbeat(voter, cx.setup.timing.silence_ms, cx.now);
-        let is_writing = beat.is_some_and(|beat| {
-            let durable = beat.position.as_ref().and_then(|position| position.tip.as_ref());
-            let has_unsynced = durable.is_some_and(|tip| tip.seq < beat.written_seq);
-            beat.in_step && has_unsynced && beat.failing.is_empty()
-        });
+        let is_writing = beat.is_some_and(|beat| beat.in_step && is_disk_writing(beat));
         is_writing || follower.is_some_and(|follower| follower.is_receiving(cx.now))
     }
-}
-
-/// See `ReplyEnvelope::is_progress_notice`.
-fn send_notice(to: RequestKey, cx: &mut Context) {
-    send_answer(RequestKey { request_id: 0, ..to }, MasterAnswer::StillWaiting, cx);
 }

@@ -38,6 +38,22 @@ impl Replicator {
         self.followers.values().map(FollowerProgress::transferred_bytes).sum()
     }
 
+    /// A slave acknowledges a long transaction only at its end. Until then, its heartbeats tell what its disk has done.
+    pub fn note_stored_parts(&mut self, cx: &Context) {
+        for (id, follower) in &mut self.followers {
+            if let Some(beat) = cx.peers.health().heartbeat(*id)
+                && beat.partly_stored_bytes > 0
+                && beat.in_step
+                && beat.promised == self.epoch.0
+                && let Some(durable) =
+                    beat.position.as_ref().and_then(|position| position.tip.as_ref())
+                && !mutant!(PartsAreNoProgress)
+            {
+                follower.on_parts_stored(durable.offset, beat.partly_stored_bytes);
+            }
+        }
+    }
+
     pub fn send_appends_to_slaves(&mut self, cx: &mut Context) {
         let slaves: Vec<NodeId> = self.followers.keys().copied().collect();
         for id in slaves {
