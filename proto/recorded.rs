@@ -94,6 +94,7 @@ messages!(
     control::Process,
     control::Quarantine,
     control::Replacements,
+    control::UnseenTail,
     control::RaftRecord,
     control::ReleasedFile,
     control::Seen,

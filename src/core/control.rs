@@ -38,6 +38,7 @@
 //! | `ProxyForgotten` | the enrollment | refused if that has ended |
 //! | `Pause`, `NodePause`, `NodeDrain`, `PromoteSchedule` | the last of these commands | refused after another one |
 //! | `Fence` of a scheduled promote | also the schedule | refused if that was cancelled or carried out |
+//! | `TailLost` | its orphan, or the last change of `durability` | refused if known, or after another change |
 //! | `Setting` | the last change of the same setting | refused after another one |
 //!
 //! A repeated `PackBase` replaces what the same node reported before. Each node has one vote, and the agreed base
@@ -66,6 +67,7 @@ mod rescue;
 mod restores;
 pub(crate) mod settings;
 mod state;
+mod unseen_tails;
 
 pub use apply::{AUTOMATIC, command};
 pub(crate) use apply::{ApplyOutcome, COMMAND_FORMAT, EPOCH_MAX};
@@ -93,3 +95,4 @@ pub(crate) use state::{
 };
 pub(crate) use state::{ElectionPhase, Mastership};
 pub use state::{GenerationRecord, Member, Reason, Role, State};
+pub(crate) use unseen_tails::possible_loss_sentence;

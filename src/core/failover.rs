@@ -31,5 +31,6 @@ pub(crate) mod slow_master;
 pub(crate) mod speed;
 mod stalls;
 mod timing;
+pub(crate) mod unseen_tails;
 mod view;
 pub(crate) mod watch;

@@ -515,6 +515,11 @@ mutants! {
     ChaseKeepsToRate: "a job that chases the clients may also move what they add", "packmaster 0.7.0";
     LosingJobStarves: "a job that does not gain on the clients gets normal priority", "design";
     OutrunNodeAwaited: "a pack does not wait for a node that cannot gain on the clients", "packmaster 0.7.0";
+    // Commits that a master has acknowledged alone.
+    UnseenTailForgotten: "a master's lone commits are in doubt until its own file has shown them", "packmaster 0.9.0";
+    NewDiskShowsTail: "a new or recovered file does not show what the former one had", "design";
+    ReportedTailInDoubt: "an election that has counted the master leaves no commit in doubt", "design";
+    ShownTailInDoubt: "the leader records that a master's file has shown its lone commits", "design";
     // Old files beside newer generations.
     UnaccountedRemoved: "a later generation is removed only if the own file has all of it", "packmaster 0.8.0";
     UnaccountedReplaced: "a new base replaces a file only if the own file has all of it", "packmaster 0.8.0";

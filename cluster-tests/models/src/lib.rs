@@ -31,6 +31,7 @@ pub mod switch;
 pub mod syncs;
 pub mod turn_queue;
 pub mod turns;
+pub mod unseen_tail;
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Debug, Display};

@@ -363,3 +363,20 @@ fn a_sole_voter_must_store_its_term_before_it_sends() {
     hold("sole voter", model());
     fall("sole voter", model().without(Rule::TermStoredFirst), "RaftLogAgreed");
 }
+
+#[test]
+fn a_loss_under_durability_local_is_told_even_if_the_masters_disk_never_returns() {
+    use packmaster_models::unseen_tail::{Rule, Scope, UnseenTail};
+    let _guard = one_at_a_time();
+    let model = || UnseenTail::new(Scope { commits: 2, setting_changes: 4 });
+    hold("unseen tail", model());
+    for rule in [
+        Rule::OnlyReportEndsDoubt,
+        Rule::NewDiskShowsNothing,
+        Rule::MasterKnowsSetting,
+        Rule::ProposalNamesSetting,
+    ] {
+        fall("unseen tail", model().without(rule), "LossIsTold");
+    }
+    fall("unseen tail", model().without(Rule::ReportEndsDoubt), "NoNeedlessDoubt");
+}

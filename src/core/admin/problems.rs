@@ -44,6 +44,7 @@ pub const PROBLEM_KINDS: &[ProblemKind] = &[
     problem_kind("unavailable", Critical, nodes::find_cluster_unavailable),
     problem_kind("data_file_removed", Critical, data::find_removed_data_files),
     problem_kind("transactions_lost", Critical, data::find_lost_transactions),
+    problem_kind("transactions_maybe_lost", Critical, data::find_possible_losses),
     problem_kind("members_outdated", Critical, members::find_outdated_members),
     problem_kind("node_excluded", Warning, members::find_own_exclusion),
     problem_kind("old_copy", Warning, members::find_old_copies),

@@ -56,6 +56,7 @@ impl State {
             self.replace_disk(other, disk_uuid_after_rescue(unused, other, node));
         }
         self.settled_voters = vec![node];
+        self.unseen_tails.clear();
         self.clear_proxy_enrollments();
         self.last_member_change_index = self.applied_index;
         self.add_history(at, DecisionKind::LossAccepted, Some(node), &loss.asked_by, &why);

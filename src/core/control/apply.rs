@@ -134,6 +134,7 @@ impl State {
             Kind::MemberStep(step) => self.on_membership_step(at, step),
             Kind::MemberSet(set) => self.on_member_set(at, set),
             Kind::LossAccepted(accepted) => self.on_loss_accepted(at, accepted),
+            Kind::TailLost(shown) if shown.transactions == 0 => self.on_tail_shown(at, shown),
             Kind::TailLost(lost) => self.on_tail_lost(at, lost),
         }
     }
@@ -393,6 +394,7 @@ impl State {
             opened.clients_waited_us;
         self.epoch_start_seq = Some(seq);
         self.record_epoch_end();
+        self.end_earlier_unseen_tails();
         self.record_restore_opened_seq(seq);
         Ok(())
     }

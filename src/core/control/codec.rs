@@ -102,6 +102,8 @@ impl State {
             epoch_ends: self.epoch_ends.iter().map(|(epoch, seq)| (epoch.0, seq.0)).collect(),
             losses: self.lost_tails.iter().map(encode_lost_tail).collect(),
             lost_transactions: self.lost_transaction_count,
+            unseen_tails: (!self.alone_masters.is_empty() || !self.unseen_tails.is_empty())
+                .then(|| pb::UnseenTails { tails: self.unseen_tails.clone() }),
             promises: self.promises.iter().map(|(node, epoch)| (node.0, epoch.0)).collect(),
             applied: self.applied_index,
             settled_voters: self.settled_voters.iter().map(|id| id.0).collect(),
@@ -151,8 +153,12 @@ impl Member {
 
 fn decode_state(state: pb::ControlState) -> Result<State, InvalidField> {
     let has_replacements = state.replacements.is_some();
+    let has_unseen_tails = state.unseen_tails.is_some();
     let mut state = decode_fields(state)?;
     complete_legacy_state(&mut state, has_replacements);
+    if !has_unseen_tails {
+        state.derive_unseen_tails();
+    }
     check_state_invariants(&state)?;
     Ok(state)
 }
@@ -199,6 +205,7 @@ pub(crate) fn decode_fields(state: pb::ControlState) -> Result<State, InvalidFie
         epoch_ends: epoch_ends.collect(),
         lost_tails: lost_tails.collect::<Result<_, InvalidField>>()?,
         lost_transaction_count: state.lost_transactions,
+        unseen_tails: state.unseen_tails.unwrap_or_default().tails,
         last_pack_end,
         applied_index: state.applied,
         settled_voters: state.settled_voters.iter().copied().map(NodeId).collect(),
@@ -248,7 +255,7 @@ fn check_state_invariants(state: &State) -> Result<(), InvalidField> {
     must(bounded, "a generation number is impossibly large")?;
     let few = state.generations.len() <= GENERATIONS_MAX && state.history.len() <= HISTORY_MAX;
     must(few, "there are more generations or decisions than may be kept")?;
-    let few = state.lost_tails.len() <= LOSSES_MAX
+    let few = state.lost_tails.len().max(state.unseen_tails.len()) <= LOSSES_MAX
         && state.alone_masters.len().max(state.epoch_ends.len()) <= REMEMBERED_EPOCHS_MAX;
     must(few, "there are more losses, or epochs with possible losses, than may be kept")?;
     let restoring = state.restoring().map(|restore| restore.generation);

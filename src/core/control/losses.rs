@@ -5,7 +5,7 @@
 //! since the process that wrote them may be gone. The replicated state knows in which epochs a master could acknowledge
 //! alone. So the node reports what it has cut, and the state decides whether that is a loss. The number is an upper
 //! bound: clients of other nodes wait until a transaction is committed, and the last transactions may not have been
-//! acknowledged before the process exited.
+//! acknowledged before the process exited. `unseen_tails` has the losses that no node can count.
 
 use std::collections::BTreeMap;
 
@@ -38,11 +38,6 @@ impl State {
         self.lost_transaction_count
     }
 
-    /// By epoch: the master that may have acknowledged commits alone.
-    pub(crate) fn alone_masters(&self) -> &BTreeMap<Epoch, NodeId> {
-        &self.alone_masters
-    }
-
     /// By ended epoch: the seq of its last transaction that the history has. One master wrote all transactions of an
     /// epoch, so a node can tell by this which of its own are orphans. The oldest epochs are forgotten, and a snapshot
     /// of 0.5.0 has none.
@@ -68,6 +63,7 @@ impl State {
         let is_local = self.setting(DURABILITY) == Some(Durability::Local.name());
         if is_local && let Some((master, _)) = self.master() {
             self.alone_masters.insert(self.epoch, master);
+            self.add_unseen_tail(self.epoch, master);
             while self.alone_masters.len() > REMEMBERED_EPOCHS_MAX {
                 self.alone_masters.pop_first();
             }
@@ -108,6 +104,7 @@ impl State {
         );
         self.add_history(at, DecisionKind::TransactionsLost, Some(*node), AUTOMATIC, &why);
         self.lost_transaction_count = self.lost_transaction_count.saturating_add(*transactions);
+        self.remove_unseen_tail(lost.epoch, lost.node);
         self.lost_tails.push_back(loss);
         while self.lost_tails.len() > LOSSES_MAX {
             self.lost_tails.pop_front();
@@ -149,6 +146,7 @@ pub(super) fn encode_lost_tail(loss: &LostTail) -> pb::TailLost {
         to_seq: loss.last_lost_seq.0,
         kept: loss.kept.clone(),
         at_wall_us: loss.at_wall_us,
+        ..pb::TailLost::default()
     }
 }
 
@@ -166,6 +164,7 @@ mod tests {
             to_seq: 14,
             kept,
             at_wall_us: 5,
+            ..pb::TailLost::default()
         }
     }
 

@@ -100,7 +100,8 @@ impl State {
         }
         self.replace_disk(node, uuid);
         let why = format!("{name} has a new disk; its old disk no longer counts");
-        let why = with_reason(&why, &disk.reason);
+        let why = with_reason(&self.with_possible_loss(why, node), &disk.reason);
+        self.give_up_unseen_tails(at, node);
         self.add_history(at, DecisionKind::DiskReplaced, Some(node), &disk.asked_by, &why);
         Ok(())
     }
@@ -188,10 +189,13 @@ impl State {
             MemberRole::NoMember => (leaves && !votes && !is_needed, "is no member any more"),
         };
         refuse_if(!fits, || format!("it is not the time for this step: {name} {what}"))?;
+        let mut why = format!("{name} {what}");
         match step.role() {
             MemberRole::RaftVoter => _ = self.raft_voters.insert(node),
             MemberRole::RaftLearner => _ = self.raft_voters.remove(&node),
             MemberRole::NoMember => {
+                why = self.with_possible_loss(why, node);
+                self.give_up_unseen_tails(at, node);
                 self.members.remove(&node);
                 self.leaving_members.remove(&node);
                 self.promises.remove(&node);
@@ -200,7 +204,6 @@ impl State {
             }
         }
         self.last_member_change_index = self.applied_index;
-        let why = format!("{name} {what}");
         self.add_history(at, DecisionKind::MemberStep, Some(node), AUTOMATIC, &why);
         Ok(())
     }

@@ -17,6 +17,7 @@ use super::DecisionKind;
 use super::apply::truncate_text;
 use super::codec::{InvalidField, decode_member, decode_uuid};
 use super::state::{GenerationRecord, Mastership, Member, Role, State};
+use super::unseen_tails::possible_loss_sentence;
 use crate::replication::wire::{Position, encode_position};
 use crate::types::{BootId, Epoch, NodeId, Oid};
 
@@ -107,7 +108,19 @@ impl State {
         self.rescue_ids.push(id);
         self.applied_index = index;
         self.last_member_change_index = index;
-        self.add_history(wall_us, DecisionKind::Rescue, Some(node), &rescue.asked_by, &rescue.why);
+        // The administrator has accepted a loss of unknown size (`datadir::survivors`).
+        let unseen = std::mem::take(&mut self.unseen_tails)
+            .into_iter()
+            .rfind(|tail| tail.node != node.0 && tail.gone_wall_us == 0);
+        let loss =
+            unseen.map_or_default(|tail| format!("{}. ", possible_loss_sentence(&tail.name)));
+        self.add_history(
+            wall_us,
+            DecisionKind::Rescue,
+            Some(node),
+            &rescue.asked_by,
+            &(loss + &rescue.why),
+        );
         Ok(self)
     }
 

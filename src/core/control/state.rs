@@ -393,6 +393,8 @@ pub struct State {
     pub(super) epoch_ends: BTreeMap<Epoch, Seq>,
     pub(super) lost_tails: VecDeque<LostTail>,
     pub(super) lost_transaction_count: u64,
+    /// See [`State::unseen_tails`].
+    pub(super) unseen_tails: Vec<packmaster_proto::control::UnseenTail>,
     /// Members whose votes and acknowledgements count in Raft. The others only learn.
     pub(super) raft_voters: BTreeSet<NodeId>,
     pub(super) leaving_members: BTreeSet<NodeId>,

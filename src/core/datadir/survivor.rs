@@ -89,7 +89,7 @@ pub struct ClusterKnowledge {
     pub raft_voters: Vec<String>,
     /// Names of the Raft voters that keep no data.
     pub witnesses: Vec<String>,
-    /// Commits were acknowledged by the master alone.
+    /// A master may have acknowledged commits alone that no other node has seen.
     pub has_local_durability: bool,
 }
 
@@ -136,7 +136,8 @@ pub fn survivor_from_status(place: &str, status: &Status) -> Survivor {
         data_voters: voters(|node| node.is_data_voter()),
         raft_voters: voters(|node| node.raft_voter),
         witnesses: names(|node| node.is(NodeRole::Witness)),
-        has_local_durability: status.has_durability(Durability::Local),
+        has_local_durability: status.has_durability(Durability::Local)
+            || status.durability_now.possible_losses.iter().any(|loss| loss.given_up_at.is_none()),
     };
     let own = status.own_node();
     let tip = own.filter(|own| !own.is(NodeRole::Witness) && own.seq > 0).map(|own| Tip {
@@ -268,7 +269,8 @@ fn cluster_knowledge_from_state(state: &State) -> ClusterKnowledge {
         data_voters: state.voters().into_iter().filter_map(name).collect(),
         raft_voters: state.raft_voters().into_iter().filter_map(name).collect(),
         witnesses: witnesses.map(|member| member.name.clone()).collect(),
-        has_local_durability: state.setting("durability") == Some("local"),
+        has_local_durability: state.setting("durability") == Some("local")
+            || state.unseen_tails().iter().any(|tail| tail.gone_wall_us == 0),
     }
 }
 

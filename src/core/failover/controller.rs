@@ -106,6 +106,7 @@ pub struct Controller {
     /// Limits how often a dropped voter is made a voter again.
     pub(super) voter_readmission_limiter: ElectionRateLimiter,
     pub(super) archiver_choice: ArchiverChoice,
+    pub(super) unseen_tails_timer: RetryTimer,
 }
 
 impl Controller {
@@ -175,6 +176,8 @@ impl Controller {
             }
         }
         self.end_expired_maintenance(view, &mut out);
+        // This comes first, since Raft would refuse it behind a fence.
+        out.splice(..0, self.propose_what_tails_show(view));
         out
     }
 
@@ -635,6 +638,7 @@ impl Controller {
     /// Forgets the last proposal: the replicated state has changed, so that proposal is decided.
     pub fn on_state_changed(&mut self) {
         self.last_proposal = None;
+        self.unseen_tails_timer.reset();
     }
 
     fn raise_alarm_once(&mut self, why: String, out: &mut Vec<ControllerAction>) {

@@ -33,6 +33,8 @@ pub(super) struct ClaimChecker {
     pub(super) lossy_epochs: BTreeSet<u64>,
     /// The end of such an epoch was cut off, or an administrator has accepted a loss or has reset all disks.
     has_discarded: bool,
+    /// An administrator has accepted a loss, or has reset all disks.
+    pub(super) has_excused_loss: bool,
     /// A reset of all disks has undone a change of the members, and the proxies have not been told to accept that.
     pub(super) has_lost_members: bool,
 }
@@ -47,6 +49,7 @@ impl ClaimChecker {
             last_commit_us: None,
             lossy_epochs: BTreeSet::new(),
             has_discarded: false,
+            has_excused_loss: false,
             has_lost_members: false,
         }
     }
@@ -60,6 +63,7 @@ impl ClaimChecker {
     /// Exceptions: an administrator has accepted a loss, or all disks were reset (TESTING.md, "Rollback of a disk").
     pub(super) fn excuse_earlier_commits(&mut self) {
         self.has_discarded = true;
+        self.has_excused_loss = true;
         self.newest_commit = None;
     }
 }

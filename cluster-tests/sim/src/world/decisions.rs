@@ -89,6 +89,7 @@ impl World {
                     self.ledger.on_loss_accepted(accepted.node as usize - 1);
                     "loss accepted"
                 }
+                Some(Command::TailLost(shown)) if shown.transactions == 0 => continue,
                 Some(Command::TailLost(lost)) => {
                     self.kept_is_there(&lost);
                     "loss told"

@@ -1,5 +1,7 @@
 //! The order of the last checks. Every run ends with ComesToRest and with the check of its history.
 
+use packmaster_core::admin::model::Certainty;
+
 use super::World;
 use crate::parse::Hash;
 use crate::{judge as history, oids};
@@ -81,11 +83,33 @@ impl World {
         }
     }
 
+    /// Checks LossIsTold, after commits that a master had acknowledged alone are gone from the history.
+    fn check_loss_is_told(&self, count: u64) {
+        let members = (0..self.hosts.len()).filter(|node| self.takes_part(*node));
+        for status in members.filter_map(|node| self.read_status(node)) {
+            let told = &status.durability_now;
+            // Without a serving master, it is not decided yet what is lost.
+            let is_open = status.claims.takes_commits == Certainty::Proved;
+            assert!(
+                told.lost_transactions > 0
+                    || !told.possible_losses.is_empty()
+                    || !is_open
+                    || self.claims.has_excused_loss,
+                "violated LossIsTold: {count} acknowledged commits are lost, and {} says: {}",
+                status.answered_by,
+                status.summary
+            );
+        }
+    }
+
     fn check_history(&mut self, tip: Hash) {
         (0..self.hosts.len()).for_each(|node| self.check_replay(node));
         let judged = history::judge(&self.ledger, &self.book, tip);
         self.judge_copies(tip);
         oids::judge(&self.ledger, &self.book, tip);
+        if judged.lost > 0 {
+            self.check_loss_is_told(judged.lost);
+        }
         let packs = judged.generations as u64 - 1;
         World::add(&mut self.sometimes, "generation switch", packs);
         let restores = self

@@ -106,6 +106,11 @@ pub fn story_for(mutant: Mutant) -> Option<Story> {
             leftovers::a_file_with_a_commit_that_no_node_has_is_set_aside
         }
         M::ImportedSealMissed => leftovers::a_file_of_an_imported_database_is_no_stranger,
+        M::UnseenTailForgotten => local::a_loss_is_possible_until_the_master_returns_with_its_disk,
+        M::NewDiskShowsTail => local::a_loss_stays_possible_when_the_masters_disk_is_replaced,
+        M::ReportedTailInDoubt | M::ShownTailInDoubt => {
+            local::no_loss_is_possible_if_the_master_has_shown_its_file
+        }
         M::AnyPieceIsProgress => {
             transfers::uploads_at_the_master_give_no_time_to_a_commit_at_a_slave
         }

@@ -1,6 +1,10 @@
 //! With durability `local`, a master loses transactions that it has already shown or acknowledged.
 
-use packmaster_sim::scenario::{MessageKind, Setup, millis, seconds};
+use packmaster_core::node::FIRST;
+use packmaster_sim::disk::LostFile;
+use packmaster_sim::scenario::{MessageKind, Scenario, Setup, millis, seconds};
+
+const POSSIBLE_LOSS: &str = "transactions_maybe_lost";
 
 scenario!(
     /// The client of another node gets its answer only after the next master has stored the commit.
@@ -125,5 +129,169 @@ scenario!(
         cluster.commit(2);
         cluster.wait_for_equal_files();
         cluster.expect_branches(&["orphan made"]);
+    }
+);
+
+fn start_local(setup: &mut Setup) -> &mut Scenario {
+    let cluster = setup.start_voters(3);
+    cluster.commit(6);
+    cluster.set_durability_local();
+    cluster.commit(2);
+    cluster.wait_for_equal_files();
+    cluster
+}
+
+/// The master acknowledges a commit alone, and is killed. Returns that node and its successor.
+fn lose_a_commit(cluster: &mut Scenario) -> [usize; 2] {
+    cluster.hold_replication();
+    let old = cluster.master();
+    cluster.commit_through(old, 1);
+    cluster.kill(old);
+    cluster.lose_held();
+    [old, cluster.wait_for_successor(old)]
+}
+
+#[track_caller]
+fn require_possible_loss(cluster: &mut Scenario, old: usize, is_possible: bool) {
+    cluster.pass(seconds(2));
+    for asked in cluster.nodes_except(&[old]) {
+        let violation =
+            if is_possible { "a possible loss is not told" } else { "no commit was at risk" };
+        cluster.require(
+            cluster.has_problem(asked, POSSIBLE_LOSS, old) == is_possible,
+            &format!("violated LossIsTold: {violation}: {}", cluster.status_json(asked)["summary"]),
+        );
+    }
+}
+
+/// The other nodes forget the heartbeats that they have heard.
+fn restart_others(cluster: &mut Scenario, old: usize) {
+    for node in cluster.nodes_except(&[old]) {
+        cluster.kill_for(node, millis(10));
+    }
+    cluster.pass(seconds(3));
+    cluster.commit(1);
+}
+
+scenario!(
+    #[seeds(4, may_miss = 0)]
+    fn a_loss_is_possible_until_the_master_returns_with_its_disk(setup: &mut Setup) {
+        let cluster = start_local(setup);
+        let [old, _] = lose_a_commit(cluster);
+        require_possible_loss(cluster, old, true);
+        restart_others(cluster, old);
+        require_possible_loss(cluster, old, true);
+        cluster.bring_back(old);
+        cluster.wait_for_equal_files();
+        require_possible_loss(cluster, old, false);
+    }
+);
+
+scenario!(
+    #[seeds(4, may_miss = 0)]
+    fn a_loss_stays_possible_when_the_masters_disk_is_replaced(setup: &mut Setup) {
+        let cluster = start_local(setup);
+        let [old, new] = lose_a_commit(cluster);
+        cluster.wipe_disk(old);
+        cluster.bring_back(old);
+        cluster.pass(seconds(3));
+        cluster.follow_advice_of(new);
+        require_possible_loss(cluster, old, true);
+    }
+);
+
+scenario!(
+    #[seeds(4, may_miss = 0)]
+    fn a_loss_stays_possible_when_the_master_is_removed(setup: &mut Setup) {
+        let cluster = start_local(setup.changing_members());
+        let [old, new] = lose_a_commit(cluster);
+        cluster.pass(seconds(2));
+        cluster.force_removal(old, new);
+        cluster.wait_until("the member is gone", |cluster| {
+            !cluster.ledger().members().all.contains(&old)
+        });
+        require_possible_loss(cluster, old, true);
+        cluster.wipe_disk(old);
+    }
+);
+
+scenario!(
+    /// The disk stays the same, and nobody has to admit it.
+    #[seeds(4, may_miss = 0)]
+    fn a_loss_stays_possible_when_the_master_returns_without_its_file(setup: &mut Setup) {
+        let cluster = start_local(setup);
+        cluster.hold_replication();
+        let old = cluster.master();
+        cluster.commit_through(old, 1);
+        cluster.lose_file(old, LostFile::Data, seconds(5));
+        cluster.lose_held();
+        cluster.wait_for_successor(old);
+        cluster.pass(seconds(8));
+        cluster.wait_for_equal_files();
+        require_possible_loss(cluster, old, true);
+    }
+);
+
+scenario!(
+    /// The old master cannot fetch up to the cut of any pack, so it never compares its file with another one.
+    #[seeds(4, may_miss = 0)]
+    fn a_master_that_returns_after_two_packs_counts_its_loss(setup: &mut Setup) {
+        let cluster = start_local(setup);
+        let [old, new] = lose_a_commit(cluster);
+        for _ in 0..2 {
+            cluster.commit(2);
+            cluster.pack();
+        }
+        for node in cluster.nodes_except(&[old]) {
+            cluster.remove_file(node, FIRST);
+        }
+        restart_others(cluster, old);
+        cluster.bring_back(old);
+        cluster.wait_for_equal_files();
+        cluster.pass(seconds(2));
+        let count = cluster.status_json(new)["durability_now"]["lost_transactions"].clone();
+        cluster.require(
+            count == 1,
+            &format!("violated LossIsTold: {count} lost commits instead of 1"),
+        );
+        cluster.expect_branches(&["base fetch"]);
+    }
+);
+
+scenario!(
+    /// Each of these masters stays away, and the others do not remember its heartbeats.
+    #[seeds(4, may_miss = 0)]
+    fn no_loss_is_possible_if_the_master_has_shown_its_file(setup: &mut Setup) {
+        let cluster = start_local(setup);
+        let stopped = cluster.master();
+        cluster.ask_to_stop_for(stopped, seconds(1000));
+        cluster.wait_until("another node is elected", |cluster| cluster.master() != stopped);
+        cluster.kill(stopped);
+        cluster.commit(1);
+        restart_others(cluster, stopped);
+        require_possible_loss(cluster, stopped, false);
+        cluster.bring_back(stopped);
+        cluster.wait_for_equal_files();
+        cluster.pass(seconds(2));
+
+        let returned = cluster.master();
+        cluster.kill(returned);
+        cluster.wait_for_successor(returned);
+        cluster.bring_back(returned);
+        cluster.wait_for_equal_files();
+        cluster.pass(seconds(2));
+        cluster.kill(returned);
+        restart_others(cluster, returned);
+        require_possible_loss(cluster, returned, false);
+        cluster.bring_back(returned);
+        cluster.wait_for_equal_files();
+
+        cluster.set("durability", "majority");
+        cluster.pass(seconds(2));
+        let no_longer_local = cluster.master();
+        cluster.kill(no_longer_local);
+        cluster.wait_for_successor(no_longer_local);
+        require_possible_loss(cluster, no_longer_local, false);
+        cluster.bring_back(no_longer_local);
     }
 );

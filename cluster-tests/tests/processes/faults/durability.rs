@@ -116,6 +116,14 @@ fn with_durability_local_lost_commits_are_counted_named_and_kept() {
     let Loaded::Record(found) = reader.load(0).unwrap() else { panic!("there is no root") };
     assert!(found.windows(10).any(|bytes| bytes == b"everywhere"), "{found:?}");
     reader.commit(&[(0, record(0, b"afterwards", &[]))]).unwrap();
+    let told = cluster.wait_for("the possible loss in status", |cluster| {
+        let told = cluster.ctl(&["status"]).json();
+        told["problems"].to_string().contains("transactions_maybe_lost").then_some(told)
+    });
+    assert_eq!(
+        told["durability_now"]["possible_losses"][0]["node"],
+        cluster.nodes[master].name.as_str()
+    );
 
     cluster.launch(master);
     let told = cluster.wait_for("the loss in status", |cluster| {
@@ -139,6 +147,7 @@ fn with_durability_local_lost_commits_are_counted_named_and_kept() {
     cluster.wait_level();
     let told = cluster.ctl(&["status"]).json();
     assert_eq!(told["durability_now"]["lost_transactions"], 3);
+    assert_eq!(told["durability_now"]["possible_losses"], serde_json::json!([]));
     what_was_cut_off_comes_back(&cluster, master);
     cluster.finish();
 }

@@ -6,9 +6,10 @@ use crate::admin::advice::Advice;
 use crate::admin::listings::past::pre_restore_files_to_keep;
 use crate::admin::model::NodeStatus;
 use crate::admin::status::claims::{
-    has_cut_committed_data, has_proxy_seen_loss, has_recent_local_loss,
+    has_cut_committed_data, has_proxy_seen_loss, has_recent_local_loss, tails_to_report,
 };
-use crate::control::Member;
+use crate::admin::status::durability::PossibleLossStatus;
+use crate::control::{Member, possible_loss_sentence};
 use crate::next_step::{ctl, quoted, run};
 use crate::types::NodeId;
 
@@ -120,6 +121,25 @@ pub(super) fn find_lost_transactions(facts: &Facts<'_>) -> Vec<Finding> {
         findings.push(Finding::new(text, facts.advice_about(name)).about(name));
     }
     findings
+}
+
+pub(super) fn find_possible_losses(facts: &Facts<'_>) -> Vec<Finding> {
+    let finding = |tail| {
+        let loss = PossibleLossStatus::of(facts.view, tail);
+        let name = &loss.node;
+        let text = format!("{} ({}).", possible_loss_sentence(name), loss.place());
+        if loss.given_up_at.is_some() {
+            let why = format!(
+                "shows when {name} stopped being master. Tell the application's team to check the commits before that \
+                 time. This problem ends an hour after the file was given up"
+            );
+            return Finding::new(text, ctl("history", why)).about(name);
+        }
+        let text =
+            format!("{text} Keep its disk: if {name} returns with that, it saves and counts them.");
+        Finding::new(text, facts.advice_about(name)).about(name)
+    };
+    tails_to_report(facts.view).filter(|tail| tail.is_over).map(finding).collect()
 }
 
 pub(super) fn find_damaged_files(facts: &Facts<'_>) -> Vec<Finding> {

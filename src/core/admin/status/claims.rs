@@ -3,13 +3,14 @@
 //! A claim is proved or disproved only by recent heartbeats and by ports that refuse connections. Silence shows
 //! nothing: a silent node may work, or may have lost its disk. Where no rule applies, the claim is unknown.
 
-use packmaster_proto::control::Beat;
+use packmaster_proto::control::{Beat, UnseenTail};
 
 use super::{catch_up, exclusion, hosts, safety};
 use crate::admin::model::Certainty::{Disproved, Proved, Unknown};
 use crate::admin::model::{Certainty, Claims, DataSafety, Grounds, Status};
 use crate::admin::view::ClusterView;
 use crate::delays::LOSS_REPORT_DURATION_US;
+use crate::failover::unseen_tails::is_shown_by;
 use crate::policy::eligible::harmful_damage;
 use crate::replication::quorum::{Durability, majority};
 use crate::types::NodeId;
@@ -193,12 +194,20 @@ fn data_safety(view: &ClusterView, status: &Status, knows_voters: bool) -> DataS
 
 /// Whether durability is `local`, or was so for a master that has not shown its file since.
 fn may_master_have_acknowledged_alone(view: &ClusterView) -> bool {
-    let is_missing = |(&epoch, &id): (&crate::types::Epoch, &NodeId)| {
-        let has_reported = view.state.promise_of(id) > epoch
-            || view.beat(id).is_some_and(|beat| beat.in_step && beat.promised > epoch.0);
-        view.state.member(id).is_some() && !has_reported && !has_lost_nothing(view, id)
-    };
-    view.durability() == Durability::Local || view.state.alone_masters().iter().any(is_missing)
+    view.durability() == Durability::Local || tails_to_report(view).next().is_some()
+}
+
+/// The unseen tails, without those that a heartbeat has shown. A leader that runs 0.9.0 does not record that.
+pub(super) fn unseen_tails(view: &ClusterView) -> impl Iterator<Item = &UnseenTail> {
+    view.state.unseen_tails().iter().filter(|tail| {
+        !view.beat(NodeId(tail.node)).is_some_and(|beat| is_shown_by(tail, beat, &view.state))
+    })
+}
+
+/// The same, without those that were given up long ago.
+pub(in crate::admin) fn tails_to_report(view: &ClusterView) -> impl Iterator<Item = &UnseenTail> {
+    unseen_tails(view)
+        .filter(|tail| tail.gone_wall_us == 0 || is_recent_loss(view, tail.gone_wall_us))
 }
 
 fn is_recent_loss(view: &ClusterView, wall_us: u64) -> bool {

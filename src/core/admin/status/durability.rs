@@ -1,11 +1,13 @@
 //! What the setting `durability` means at present: what may be lost, which nodes commits wait for, and what was lost.
 
+use packmaster_proto::control::UnseenTail;
 use serde::{Deserialize, Serialize};
 
+use super::claims::unseen_tails;
 use crate::admin::rfc3339;
 use crate::admin::view::ClusterView;
 use crate::replication::quorum::Durability;
-use crate::types::NodeId;
+use crate::types::{Epoch, NodeId};
 
 /// Part of `ctl status --output json`. Fields may be added, never changed.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -25,6 +27,47 @@ pub struct DurabilityStatus {
     pub lost_transactions: u64,
     /// The newest losses, newest last.
     pub losses: Vec<LossStatus>,
+    /// The losses that are possible, but that nobody can count; newest last.
+    #[serde(default)]
+    pub possible_losses: Vec<PossibleLossStatus>,
+}
+
+/// A former master that could acknowledge commits alone (durability `local`), and whose file was not seen since.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct PossibleLossStatus {
+    /// The name of that master.
+    pub node: String,
+    /// The epoch in which it was master.
+    pub epoch: u64,
+    /// The last transaction of that epoch that the cluster has; `null` if that is not known.
+    pub after_seq: Option<u64>,
+    /// When its file was given up, in RFC 3339; `null` while the file may still return.
+    pub given_up_at: Option<String>,
+}
+
+impl PossibleLossStatus {
+    pub(in crate::admin) fn of(view: &ClusterView, tail: &UnseenTail) -> PossibleLossStatus {
+        PossibleLossStatus {
+            node: view
+                .state
+                .member(NodeId(tail.node))
+                .map_or(&tail.name, |member| &member.name)
+                .clone(),
+            epoch: tail.epoch,
+            after_seq: view.state.epoch_ends().get(&Epoch(tail.epoch)).map(|seq| seq.0),
+            given_up_at: (tail.gone_wall_us != 0)
+                .then(|| rfc3339(tail.gone_wall_us).unwrap_or_default()),
+        }
+    }
+
+    /// Where in the history the commits would be missing, as in "epoch 4, after seq 17".
+    pub(in crate::admin) fn place(&self) -> String {
+        format!(
+            "epoch {}{}",
+            self.epoch,
+            self.after_seq.map_or_default(|seq| format!(", after seq {seq}"))
+        )
+    }
 }
 
 /// Transactions that a master acknowledged alone (durability `local`), and that were lost when another one took over.
@@ -57,6 +100,10 @@ pub(super) fn durability_status(view: &ClusterView) -> DurabilityStatus {
         waits_ms: master.report().waits_ms,
         lost_transactions: view.state.lost_transaction_count(),
         losses: view.state.losses().map(|lost| loss_status(view, lost)).collect(),
+        possible_losses: unseen_tails(view)
+            .filter(|tail| tail.is_over)
+            .map(|tail| PossibleLossStatus::of(view, tail))
+            .collect(),
     }
 }
 
@@ -112,6 +159,17 @@ impl DurabilityStatus {
             out += &format!(
                 "LOST    up to {transactions} acknowledged transactions of epoch {epoch}, after seq {after_seq} up to \
                  {to_seq}, at {at}; saved on {node} in {kept}\n"
+            );
+        }
+        for loss in &self.possible_losses {
+            let file = match &loss.given_up_at {
+                Some(at) => format!("its file was given up at {at}"),
+                None => "its file has not returned".to_owned(),
+            };
+            out += &format!(
+                "LOST?   commits that {} has acknowledged alone in {}; {file}\n",
+                loss.node,
+                loss.place()
             );
         }
         out

@@ -386,6 +386,7 @@ fn losses_are_shown_with_the_file_that_has_the_data() {
         to_seq: 84,
         kept: "orphans/g00000002-seq81-84-abababab.orphan".into(),
         at_wall_us: 1_700_000_000_000_000,
+        ..Default::default()
     }];
     let told = status(&view);
     assert!(

@@ -22,6 +22,11 @@ impl Scenario {
     /// The node's power fails, and it starts again on an empty disk.
     pub fn lose_disk(&mut self, node: usize, downtime: Duration) {
         self.power_off_for(node, downtime);
+        self.wipe_disk(node);
+    }
+
+    /// Empties the disk of a node that is down.
+    pub fn wipe_disk(&mut self, node: usize) {
         self.world.wipe(node);
         self.world.hosts[node].damaged = true;
         self.world.look(node);

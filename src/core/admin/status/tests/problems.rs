@@ -3,7 +3,7 @@
 use packmaster_proto::control::proxy_trouble::Cause;
 use packmaster_proto::control::{
     ArchiveDirectory, ArchiveReport, Archiver, CatchUpReport, Chase, Decision, DirectoryAccess,
-    EnrolmentReport, FilesReport, LostEnd, Outrun, ProxyTrouble, TailLost,
+    EnrolmentReport, FilesReport, LostEnd, Outrun, ProxyTrouble, TailLost, UnseenTail, UnseenTails,
 };
 
 use super::*;
@@ -128,6 +128,15 @@ const BESIDE_THE_VERDICT: &[(&str, Damage)] = &[
     ("transactions_lost", |view| {
         view.sketch().losses =
             vec![TailLost { at_wall_us: view.now_wall_us, ..Default::default() }];
+    }),
+    ("transactions_maybe_lost", |view| {
+        let tails = vec![UnseenTail {
+            node: 2,
+            is_over: true,
+            gone_wall_us: view.now_wall_us,
+            ..Default::default()
+        }];
+        view.sketch().unseen_tails = Some(UnseenTails { tails });
     }),
     ("learner_not_in_sync", |view| {
         view.sketch().members.push(Member { id: 4, role: "learner".into(), ..Default::default() });

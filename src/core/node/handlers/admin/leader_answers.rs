@@ -208,8 +208,10 @@ pub(super) fn success_message(kind: &CommandKind, cx: &Context) -> String {
         CommandKind::PackCancel(cancel) => {
             format!("the pack into generation {} is cancelled", cancel.generation)
         }
-        CommandKind::RestoreStart(restore) =>
-            format!("restoring into generation {}", restore.start.as_ref().map_or(0, |start| start.generation)),
+        CommandKind::RestoreStart(restore) => format!(
+            "restoring into generation {}",
+            restore.start.as_ref().map_or(0, |start| start.generation)
+        ),
         CommandKind::Pause(pause) => maintenance::pause_reply_text(pause),
         CommandKind::NodePause(pause) => maintenance::node_pause_reply_text(pause, cx),
         CommandKind::NodeDrain(drain) => maintenance::drain_reply_text(drain, cx),
@@ -218,18 +220,23 @@ pub(super) fn success_message(kind: &CommandKind, cx: &Context) -> String {
             "{} is joining. `packmaster ctl member list` shows its progress",
             added.member.as_ref().map_or("", |member| &member.name)
         ),
-        CommandKind::MemberLeaves(_) => {
-            "the node is leaving, and exits once the others continue without it. `packmaster ctl member list` shows \
-             its progress".into()
+        CommandKind::MemberLeaves(leaves) => {
+            let text = "the node is leaving, and exits once the others continue without it. `packmaster ctl member \
+                        list` shows its progress";
+            cx.control.with_possible_loss(text.into(), NodeId(leaves.node))
         }
         CommandKind::MemberSet(set) => member_set_reply_text(set),
-        CommandKind::Rejoin(_) => "the node is readmitted: it keeps its data file as an orphan, which `packmaster ctl \
+        CommandKind::Rejoin(_) => {
+            "the node is readmitted: it keeps its data file as an orphan, which `packmaster ctl \
             orphans list` shows, and fetches all data from the others"
-            .into(),
-        CommandKind::DiskReplaced(_) => "the new disk is admitted: the node fetches what it needs from the others, and \
-            counts from the next election on, which can take up to a minute. `packmaster ctl status --watch` shows its \
-            progress"
-            .into(),
+                .into()
+        }
+        CommandKind::DiskReplaced(replaced) => {
+            let text = "the new disk is admitted: the node fetches what it needs from the others, and counts from the \
+                        next election on, which can take up to a minute. `packmaster ctl status --watch` shows its \
+                        progress";
+            cx.control.with_possible_loss(text.into(), NodeId(replaced.node))
+        }
         CommandKind::Setting(Setting { name, value, .. }) => {
             let checked = settings::check(name, value).ok().flatten();
             let value = checked.as_deref().unwrap_or(settings::DEFAULT);

@@ -82,7 +82,7 @@ pub(super) fn plan_replace_disk(
         "{name}'s new disk would be admitted, and fetch all data from the others. The old disk could not come back \
          without this command"
     );
-    plan_or_dry_run(kind, replace.dry_run, effect, seen, cx)
+    plan_or_dry_run(kind, replace.dry_run, cx.control.with_possible_loss(effect, id), seen, cx)
 }
 
 fn no_new_disk_rejection(member: &Member, seen: &Seen, cx: &Context) -> Rejection {
@@ -275,7 +275,8 @@ pub(super) fn plan_remove_member(
     }
     let reason = remove.reason.clone();
     let leaves = MemberLeaves { node: id.0, asked_by, after: seen.members_changed, reason };
-    let effect = format!("{name} would leave the cluster, and then stop");
+    let effect =
+        cx.control.with_possible_loss(format!("{name} would leave the cluster, and then stop"), id);
     plan_or_dry_run(CommandKind::MemberLeaves(leaves), remove.dry_run, effect, seen, cx)
 }
 

@@ -476,9 +476,13 @@ impl Rebase {
         }
         // This node's file is blank, ends before the cut, or has another history there.
         let kept = cx.file.shelf().name().to_string();
-        // After a start, the committed position is unknown, and so is the amount that is lost.
-        if cx.file.committed() > cx.file.shelf().cut() {
-            local_file::record_lost_commits(cx.file.committed(), &kept, cx);
+        // After a start, the committed position is unknown, and only the ends of the epochs tell what is lost.
+        let committed = Some(cx.file.committed()).filter(|seq| *seq > cx.file.shelf().cut());
+        let is_end_known = cx.control.epoch_ends().contains_key(&cx.file.tip().epoch)
+            && is_own_base_the_agreed_one(cx.file.generation(), cx);
+        let shared = last_shared_tip(cx).filter(|_| is_end_known).map(|tip| tip.seq);
+        if let Some(point) = shared.or(committed) {
+            local_file::record_lost_commits(point, &kept, cx);
         }
         cx.emit(Event::Rebased(Box::new(base)));
     }

@@ -53,6 +53,9 @@ pub fn check_peer_proposal(
         }
         Some(Kind::PackBase(base)) => check_sender("node that built a base", base.node, from),
         Some(Kind::PackReady(ready)) => check_sender("node that is ready", ready.node, from),
+        Some(Kind::TailLost(shown)) if shown.transactions == 0 => {
+            return refuse("only the Raft leader says what has become of an unseen tail");
+        }
         Some(Kind::TailLost(lost)) => check_sender("node that lost a tail", lost.node, from),
         Some(Kind::RestoreSeal(RestoreSeal { seal: None, .. })) => {
             return refuse("a restore's seal without a seal");

@@ -82,6 +82,7 @@ pub fn record_lost_commits(point: Seq, kept: &str, cx: &mut Context) -> String {
                 to_seq: newest.0,
                 kept: kept.to_string(),
                 at_wall_us,
+                ..TailLost::default()
             });
         }
     }
@@ -145,5 +146,6 @@ fn parse_lost_tail_line(line: &str, kept: &str, node: NodeId) -> Option<TailLost
         to_seq: next()?,
         at_wall_us: next()?,
         kept: kept.to_string(),
+        ..TailLost::default()
     })
 }

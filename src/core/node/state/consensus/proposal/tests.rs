@@ -62,7 +62,7 @@ fn a_node_proposes_for_itself_only() {
     };
     let base = |node| Kind::PackBase(PackBase { node, ..Default::default() });
     let ready = |node| Kind::PackReady(PackReady { node, ..Default::default() });
-    let lost = |node| Kind::TailLost(TailLost { node, ..Default::default() });
+    let lost = |node| Kind::TailLost(TailLost { node, transactions: 1, ..Default::default() });
     let kinds: [(&str, &dyn Fn(u64) -> Kind); 4] = [
         ("member that comes up", &up),
         ("node that built a base", &base),
