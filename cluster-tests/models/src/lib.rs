@@ -29,6 +29,7 @@ pub mod sole_voter;
 pub mod started_voter;
 pub mod switch;
 pub mod syncs;
+pub mod torn_end;
 pub mod turn_queue;
 pub mod turns;
 pub mod unseen_tail;

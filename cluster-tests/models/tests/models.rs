@@ -14,6 +14,7 @@ use packmaster_models::restore::Restore;
 use packmaster_models::saved_index::{self, SavedIndex};
 use packmaster_models::switch::Switch;
 use packmaster_models::syncs::{self, Syncs};
+use packmaster_models::torn_end::{self, TornEnd};
 use packmaster_models::turn_queue::{self, TurnQueue};
 use packmaster_models::turns::{self, Turns};
 use packmaster_models::{archiver, election, fall, hold, one_at_a_time, packs, restore, switch};
@@ -182,6 +183,31 @@ fn the_known_end_of_a_lost_file_counts_in_elections() {
     hold("elected lives", Election::new(election::Scope { epochs: 2, crashes: 0, ..lives }))
         .reached(&[election::CoveragePoint::ElectedAlone]);
     fall("elected lives", Election::new(lives).without(BootCounts), "LeaderCompleteness");
+}
+
+// ---- power failures ----
+
+const TORN: torn_end::Scope = torn_end::Scope { nodes: 3, writes: 1, elections: 2, damages: 2 };
+
+#[test]
+fn a_torn_end_is_cut_and_no_acknowledged_commit_with_it() {
+    let _guard = one_at_a_time();
+    hold("torn end", TornEnd::new(TORN));
+    for (nodes, writes, damages) in [(1, 2, 1), (2, 2, 2), (3, 2, 2), (4, 1, 2), (5, 1, 2)] {
+        hold("torn end", TornEnd::new(torn_end::Scope { nodes, writes, elections: 1, damages }));
+    }
+}
+
+#[test]
+fn each_rule_for_torn_ends_is_needed() {
+    use torn_end::Rule::*;
+    let _guard = one_at_a_time();
+    fall("torn end", TornEnd::new(TORN).without(TornCounts), "PowerFailureHeals");
+    for rule in
+        [EveryVoterReports, BoundsHeld, NoteShowsDamage, DamageRemembered, FloorEndsRecovery]
+    {
+        fall("torn end", TornEnd::new(TORN).without(rule), "LeaderCompleteness");
+    }
 }
 
 // ---- voters ----
