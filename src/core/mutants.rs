@@ -313,6 +313,10 @@ mutants! {
     RaftBelievedFromCache: "both copies of the Raft log are written again before they are used", "PostgreSQL 2018";
     PromiseFromCache: "a promise is written again before it is used", "PostgreSQL 2018";
     DamagedWaitForSound: "damaged files are restored from each other, without an undamaged one", "CTRL paper";
+    TornEndAwaitsRepair: "voters with torn ends elect a master once all voters have reported", "packmaster 0.9.0";
+    TornEndCutByMajority: "a voter with a torn end counts only if every voter has reported", "CTRL paper";
+    NotedHoleTakenAsTorn: "a hole in data that is noted as synced is damage", "CTRL paper";
+    ElectionEndsRecovery: "a node that is elected with a torn end recovers until it has the floor", "design";
     SyncNotNoted: "how far the file is synced is noted before anything is acknowledged", "packmaster 0.9.0";
     NoteBeforeSync: "an offset is noted as synced only after its sync", "design";
     NoteLowered: "a sync of the record keeps what later appends have noted", "design";

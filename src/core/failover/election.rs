@@ -19,12 +19,16 @@
 //!
 //! All require that a majority is clean or recovering, since no other node will acknowledge anything to the new
 //! master. If none of the facts holds, the election waits, and `ElectionOutcome::Blocked` says what is missing.
+//!
+//! **Torn files.** After a power failure, voters whose files only end with a hole count like clean ones, once every
+//! voter has reported (`torn`).
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 mod damaged;
+mod torn;
 
 use packmaster_proto::control::{Elect, GenerationRecord, Quarantine, Reason};
 
@@ -46,6 +50,8 @@ pub struct VoterPositionReport {
     pub quarantined: Option<Quarantine>,
     /// The voter's file was damaged or lost. `quarantined` is set as well.
     pub is_recovering: bool,
+    /// The voter is recovering, but has only cut off a hole that is not noted as synced.
+    pub is_torn: bool,
     /// For a recovering voter: the greatest position that it can have acknowledged. Generation and base may be unknown.
     pub ack_bound: Option<Position>,
     /// The voter's complete next generation, if that reaches the same seq, and the pack that built it.
@@ -108,6 +114,7 @@ pub fn decide_election(
     if state.generation().is_none() {
         return decide_first_election(state, fence, &counted);
     }
+    let counted = torn::count_torn_voters(state, reports).unwrap_or(counted);
     let next = next_voters(state, fence, &counted);
     let (next, counted, needed) = match shrink_to_reporting_half(state, &next, &counted, is_final) {
         Some((next, half)) => (next, half, reports_needed(voters.len(), true)),
@@ -232,7 +239,7 @@ fn next_voters(
 
 /// In a cluster with a witness, half of the voters can continue alone (`policy::quorums`): if the fence asks for that,
 /// or if no more reports are expected. Returns the new voters, and the reports that count. Those of dropped voters do
-/// not, since the master may be unable to fetch anything from them.
+/// not, since the master may be unable to fetch anything from them. Torn voters count only together with all others.
 fn shrink_to_reporting_half<'a>(
     state: &State,
     next: &[NodeId],
@@ -241,7 +248,9 @@ fn shrink_to_reporting_half<'a>(
 ) -> Option<(Vec<NodeId>, CountedReports<'a>)> {
     let voters = state.voters().len();
     let mut half = counted.clone();
-    half.retain(|id, report| next.contains(id) && is_file_undamaged(report, voters));
+    half.retain(|id, report| {
+        next.contains(id) && !report.is_torn && is_file_undamaged(report, voters)
+    });
     if !state.may_shrink() || half.len() < reports_needed(voters, true) {
         return None;
     }
@@ -429,7 +438,8 @@ fn elect(
 ) -> Elect {
     let compared = Vec::from_iter(counted.iter().map(|(id, report)| {
         let tip = &report.position.tip;
-        format!("{} has seq {} of epoch {}", state.member_name(*id), tip.seq, tip.epoch)
+        let end = if report.is_torn { " before an incomplete end" } else { "" };
+        format!("{} has seq {} of epoch {}{end}", state.member_name(*id), tip.seq, tip.epoch)
     }));
     Elect {
         epoch: fence.epoch.0,

@@ -33,7 +33,8 @@
 //! (`storage::set_aside`). A master sends that again. Without one, the nodes restore their files from each other
 //! (`reconstruct`, `put_back`). A file that lacks something before the offset that was noted as synced counts as
 //! damaged, too, even if it looks complete or as if a crash has interrupted an append. Only a single node
-//! starts with a file that is too short, and then takes no commits (`state::missing_commits`).
+//! starts with a file that is too short, and then takes no commits (`state::missing_commits`). A hole behind the noted
+//! offset is put aside as well, but needs no repair if no voter has more (`failover::election::torn`).
 //!
 //! A file that is damaged in both copies is lost. If only the link is missing, nothing is lost, provided that it is
 //! certain which file it pointed to (`links`). A link that is out of date is corrected (`stale_link`).

@@ -9,10 +9,13 @@
 //! node can have acknowledged. With a bound, the node counts in elections with that position, although it has less
 //! (`failover::election`). There is no bound if the file is missing or shorter than it once was.
 //!
+//! A loss is *torn* if an unfinished write explains it, and nothing that was cut is noted as synced. Probably nothing
+//! was lost then, and an election that hears every voter can confirm that (`failover::election::torn`).
+//!
 //! The file `recovering` holds big-endian numbers: epoch (8 bytes), generation (8) and length (8). From version 2 on,
-//! the bound follows: 1, or 0 for "not known" (8), epoch (8), seq (8), offset (8), chain (20). The last 4 bytes are the
-//! CRC32C of all these. In version 1, without a bound, it is not known. The file is durable before the damaged bytes
-//! are cut off. What follows these bytes says where the damaged bytes are kept (`set_aside`).
+//! flags follow (8; 1: the bound is known, 2: torn), and the bound: epoch (8), seq (8), offset (8), chain (20). The
+//! last 4 bytes are the CRC32C of all these. Release 0.9.0 reads a torn loss as damage without a bound. The file is
+//! durable before the damaged bytes are cut off. What follows these bytes says where those are kept (`set_aside`).
 
 use serde::{Deserialize, Serialize};
 
@@ -25,6 +28,8 @@ use crate::types::{Chain, Epoch, Generation, Seq, Tip};
 const CHECKSUM_BYTES: usize = 4;
 const VERSION_1_RECORD_BYTES: usize = 24 + CHECKSUM_BYTES;
 const RECORD_BYTES: usize = 56 + Chain::LEN + CHECKSUM_BYTES;
+const BOUND_FLAG: u64 = 1;
+const TORN_FLAG: u64 = 2;
 
 /// What a damaged data file may have contained at most. This node may have acknowledged all of it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -37,9 +42,17 @@ pub struct LossBound {
     pub end: u64,
     /// The end of the file before the damage. Nothing after it was ever acknowledged. None: not known.
     pub bound: Option<Tip>,
+    /// Only a torn end was cut off. If that was never synced, the file has all that was acknowledged.
+    pub is_torn: bool,
 }
 
 impl LossBound {
+    /// A loss of anything up to `epoch`. Not even a later generation of that epoch makes up for it.
+    pub(crate) fn unknown(epoch: Epoch) -> LossBound {
+        let generation = Generation(u64::MAX);
+        LossBound { epoch, generation, end: u64::MAX, bound: None, is_torn: false }
+    }
+
     /// Whether everything that may have been acknowledged is recovered. `epoch` and `generation` are those of the
     /// present master, and `durable` is the durable tip of the file. `announced`: the file has all that the master
     /// calls committed. `has`: whether the durable file contains a position, compared by its chain.
@@ -61,15 +74,13 @@ impl LossBound {
 
 /// Reads the loss that is not recovered yet. If its record cannot be decoded, anything up to now counts as lost.
 pub fn read(disk: &dyn Disk, promised: Epoch) -> Result<Option<LossBound>, DiskError> {
-    let unknown =
-        LossBound { epoch: promised, generation: Generation(u64::MAX), end: u64::MAX, bound: None };
     let bytes = whole::read_if_exists(disk, RECOVERING, RECORD_BYTES as u64)?;
-    Ok(bytes.map(|bytes| decode(&bytes).unwrap_or(unknown)))
+    Ok(bytes.map(|bytes| decode(&bytes).unwrap_or(LossBound::unknown(promised))))
 }
 
 /// Makes `loss` durable, and combines it with an earlier one. While an earlier loss is not recovered, nothing is
 /// acknowledged. So new damage does not increase what this node may have acknowledged: the earlier bound stays, even if
-/// it is unknown.
+/// it is unknown. The result is torn only if both losses are.
 pub fn write(disk: &dyn Disk, loss: LossBound) -> Result<(), DiskError> {
     merge_and_write_record(disk, loss, &read_set_aside_bytes(disk)?)
 }
@@ -100,14 +111,16 @@ fn merge_and_write_record(
     let same = earlier.filter(|old| (old.epoch, old.generation) == (loss.epoch, loss.generation));
     let end = same.map_or(loss.end, |old| old.end.max(loss.end));
     let bound = earlier.map_or(loss.bound, |old| old.bound);
-    whole::write(disk, RECOVERING, &[&encode(LossBound { end, bound, ..loss }), appendix].concat())
+    let is_torn = loss.is_torn && earlier.is_none_or(|old| old.is_torn);
+    let record = encode(LossBound { end, bound, is_torn, ..loss });
+    whole::write(disk, RECOVERING, &[&record, appendix].concat())
 }
 
 fn encode(loss: LossBound) -> Vec<u8> {
-    let LossBound { epoch, generation, end, bound } = loss;
-    let known = u64::from(bound.is_some());
+    let LossBound { epoch, generation, end, bound, is_torn } = loss;
+    let flags = bound.map_or(0, |_| BOUND_FLAG) | if is_torn { TORN_FLAG } else { 0 };
     let bound = bound.unwrap_or_default();
-    let numbers = [epoch.0, generation.0, end, known, bound.epoch.0, bound.seq.0, bound.offset];
+    let numbers = [epoch.0, generation.0, end, flags, bound.epoch.0, bound.seq.0, bound.offset];
     crc::with_checksum([numbers.map(u64::to_be_bytes).as_flattened(), &bound.chain.0].concat())
 }
 
@@ -117,14 +130,21 @@ fn decode(bytes: &[u8]) -> Option<LossBound> {
     }
     let fields = crc::strip_checksum(bytes)?;
     let number = |at: usize| Some(u64::from_be_bytes(*fields.get(at..)?.first_chunk()?));
-    let bound = (number(24) == Some(1)).then(|| {
+    let has_flag = |flag: u64| number(24).is_some_and(|flags| flags & flag != 0);
+    let bound = has_flag(BOUND_FLAG).then(|| {
         let epoch = Epoch(number(32)?);
         let seq = Seq(number(40)?);
         Some(Tip { epoch, seq, offset: number(48)?, chain: Chain::from_slice(&fields[56..])? })
     });
     let epoch = Epoch(number(0)?);
     let generation = Generation(number(8)?);
-    Some(LossBound { epoch, generation, end: number(16)?, bound: bound.flatten() })
+    Some(LossBound {
+        epoch,
+        generation,
+        end: number(16)?,
+        bound: bound.flatten(),
+        is_torn: has_flag(TORN_FLAG),
+    })
 }
 
 #[cfg(test)]
@@ -132,8 +152,13 @@ mod tests {
     use super::*;
     use crate::storage::mem::MemDisk;
 
-    const LOSS: LossBound =
-        LossBound { epoch: Epoch(3), generation: Generation(1), end: 900, bound: None };
+    const LOSS: LossBound = LossBound {
+        epoch: Epoch(3),
+        generation: Generation(1),
+        end: 900,
+        bound: None,
+        is_torn: false,
+    };
     const BOUND: Tip = Tip { epoch: Epoch(2), seq: Seq(70), offset: 900, chain: Chain([7; 20]) };
 
     fn nothing(_: &Tip) -> bool {
@@ -166,6 +191,16 @@ mod tests {
             let again = Tip { seq: Seq(10), ..BOUND };
             write(&disk, LossBound { epoch: Epoch(4), bound: Some(again), ..LOSS }).unwrap();
             assert_eq!(read(&disk, Epoch(9)).unwrap().unwrap().bound, bound, "it was recovering");
+        }
+    }
+
+    #[test]
+    fn a_loss_is_torn_only_if_each_of_its_causes_is() {
+        for causes in [[true, true], [true, false], [false, true]] {
+            let disk = MemDisk::default();
+            let loss = |is_torn| LossBound { is_torn, bound: Some(BOUND), ..LOSS };
+            causes.iter().for_each(|is_torn| write(&disk, loss(*is_torn)).unwrap());
+            assert_eq!(read(&disk, Epoch(3)).unwrap(), Some(loss(causes == [true, true])));
         }
     }
 

@@ -138,8 +138,13 @@ mod tests {
     use crate::storage::task::RECOVERING;
     use crate::types::{Seq, Tip};
 
-    const LOSS: LossBound =
-        LossBound { epoch: Epoch(3), generation: Generation(1), end: 900, bound: None };
+    const LOSS: LossBound = LossBound {
+        epoch: Epoch(3),
+        generation: Generation(1),
+        end: 900,
+        bound: None,
+        is_torn: false,
+    };
 
     fn kept(name: &str) -> SetAsideFile {
         SetAsideFile {

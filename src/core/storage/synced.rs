@@ -5,10 +5,10 @@
 //! failure. So verified bytes may not be durable. After an unclean stop, everything after the recorded offset is
 //! therefore *written again* before it is synced and used (see `again`). Without a record, that is the whole file.
 //!
-//! **Single nodes** need it for another reason. A power failure can leave a gap in unsynced bytes: missing sectors, and
-//! a valid transaction after them. Damage looks the same. A node in a cluster need not distinguish the two, because it
-//! can fetch everything again. A single node must. Bytes that were never synced were never acknowledged, and are cut
-//! off like a torn end. Damaged synced bytes are never cut off.
+//! **Holes.** A power failure can leave a hole in unsynced bytes: missing sectors, and a valid transaction after them.
+//! Damage looks the same, so only the record tells the two apart. Bytes that were never synced were never acknowledged.
+//! A single node gives them up at its start, and a cluster in an election (`failover::election::torn`). Damaged synced
+//! bytes are never given up.
 //!
 //! **The record** is never ahead of the disk. After each sync of the current file, and before the core learns of that
 //! sync, the new offset is *noted*: written, but not synced. So after a crash of the process the record covers every

@@ -135,7 +135,7 @@ mod tests {
     /// Each of these tasks once ended a node whose directory was emptied at the same time.
     #[test]
     fn writes_succeed_although_the_files_are_removed_in_the_meantime() {
-        let loss = LossBound { epoch: Epoch(3), generation: Generation(1), end: 9, bound: None };
+        let loss = LossBound { generation: Generation(1), end: 9, ..LossBound::unknown(Epoch(3)) };
         let tasks: [fn(LossBound) -> DiskTask; 4] = [
             |_| DiskTask::Promise { epoch: Epoch(4) },
             |_| DiskTask::RaiseSynced { generation: Generation(2), offset: 77 },

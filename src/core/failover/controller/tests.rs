@@ -16,6 +16,7 @@ fn report(epoch: u64, boot: u64, is_not_stopping: bool) -> VoterPositionReport {
         position: Position { generation: Generation(1), base_hash: chain(1), tip },
         quarantined: None,
         is_recovering: false,
+        is_torn: false,
         ack_bound: None,
         next_generation: None,
         is_file_blank: false,

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{CountedReports, QuorumProof, VoterPositionReport, is_file_undamaged, sort_key};
+use super::{CountedReports, QuorumProof, VoterPositionReport, is_file_undamaged, sort_key, torn};
 use crate::control::State;
 use crate::replication::quorum::majority;
 use crate::replication::wire::Position;
@@ -87,10 +87,14 @@ pub(super) fn why_election_is_blocked(
     let quarantined = reports.values().filter(|report| report.quarantined.is_some()).count();
     // The other reports that do not count are from older generations. Their nodes rebase, and report again.
     let has_older = counted.len() + quarantined < reports.len();
-    let ends_by_itself = quarantined == 0 || (has_older && !counted.is_empty());
+    let has_source = !counted.is_empty() || reports.values().any(|report| report.is_torn);
+    let ends_by_itself = quarantined == 0 || (has_older && has_source);
     let only_waits = ends_by_itself && !(has_older && mutant!(RebaseRaisesAlarm));
     if only_waits || reports.len() < majority(state.voters().len()) {
         return None;
+    }
+    if let Some(why) = torn::why_torn_voters_wait(state, reports) {
+        return Some(why);
     }
     let held = greatest_reported_tip(counted);
     let after = held.map_or(0, |tip| tip.seq.0);

@@ -23,6 +23,7 @@ fn report(state: &State, seq: u64, first_damaged_offset: Option<u64>) -> VoterPo
         position: Position { generation: current.number, base_hash: current.base_hash, tip },
         quarantined: None,
         is_recovering: false,
+        is_torn: false,
         ack_bound: None,
         next_generation: None,
         is_file_blank: false,

@@ -104,6 +104,7 @@ fn a_node_that_is_passed_over_gives_the_floor_and_is_the_last_resort() {
             position: Position { generation: Generation(1), base_hash: Chain([1; 20]), tip },
             quarantined: None,
             is_recovering: false,
+            is_torn: false,
             ack_bound: None,
             next_generation: None,
             is_file_blank: false,

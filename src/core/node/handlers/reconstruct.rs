@@ -374,7 +374,8 @@ impl FileReconstructor {
             && let Some(pause) = &mut self.backoff
         {
             pause.failed_merge_input_crc = Some(*input_crc);
-            if cx.voter.set_unrepairable_offset(Some(offset)) {
+            // A torn end needs no repair, and the election says what it waits for.
+            if !voter::has_only_torn_end(cx) && cx.voter.set_unrepairable_offset(Some(offset)) {
                 slog::crit!(cx.log, "the damaged file cannot be reconstructed: no node that answers has these bytes \
                     intact. Nothing is deleted; `packmaster ctl status` shows what to do";
                     "offset" => offset, "kept_as" => &kept.pieces[0].name);

@@ -129,22 +129,30 @@ fn cut_unverified_end(
     let tip = shelf.tip();
     let file = shelf.file();
     let noted = synced::recorded_offset(disk, generation)?;
-    let damage = find_damage_at_file_end(&shelf, damage, noted, others, log)?;
-    let damage = if !mutant!(CorruptionCutAsTorn) { damage } else { None };
-    let what = if damage.is_some() || tip.offset < noted { "damaged" } else { "torn" };
+    let is_hole = is_hole_in_unsynced_data(disk, &shelf, damage.as_ref(), others, log)?;
+    // After a power failure the note can be a second behind, so the hole may be damage in an acknowledged commit. A
+    // member records it as a loss until the other voters settle that. A single node has nobody to ask.
+    let damage = find_damage_at_file_end(&shelf, damage, noted, others)?;
+    let damage = damage.filter(|_| (others || !is_hole) && !mutant!(CorruptionCutAsTorn));
+    let is_damaged = !is_hole && (damage.is_some() || tip.offset < noted);
+    let what = if is_damaged { "damaged" } else { "torn" };
     let keep_as = format!("orphans/{name}-{what}-at-{}-{}", tip.offset, now.wall_us);
     if let Some(torn) = &torn {
         in_file(&name, Shelf::save_torn_tail(disk, &name, torn, &keep_as))?;
     }
     if let Some(damage) = &damage {
-        let blocks = describe_bad_blocks(disk, &name);
-        slog::crit!(log, "the file is damaged: what is proved of it is used, the rest is kept aside; this node neither \
-            votes nor acknowledges until it has everything again"; "damage" => %damage,
-            "proved" => %tip, "bad_blocks" => blocks);
+        if is_hole {
+            slog::warn!(log, "the incomplete end is kept aside; this node counts again when a master has confirmed \
+                its file, or all voters have reported theirs"; "proved" => %tip, "kept_as" => &keep_as);
+        } else {
+            slog::crit!(log, "the file is damaged: what is proved of it is used, the rest is kept aside; this node \
+                neither votes nor acknowledges until it has everything again"; "damage" => %damage,
+                "proved" => %tip, "bad_blocks" => describe_bad_blocks(disk, &name));
+        }
         // The loss is noted before the cut. Otherwise a crash after the cut would leave a node that looks undamaged.
         let len = file.len()?;
         let (end, bound) = loss_upper_bounds(&name, &*file, len, noted)?;
-        let loss = LossBound { epoch: promised, generation, end, bound };
+        let loss = LossBound { epoch: promised, generation, end, bound, is_torn: is_hole };
         let piece = torn.as_ref().map(|_| SetAsidePiece { offset: tip.offset, name: keep_as });
         let found = DamagedFileAtStart { name: &name, generation, len, synced_offset: noted };
         write_loss_record(disk, loss, &found, piece)?;
@@ -170,6 +178,28 @@ fn cut_unverified_end(
     }
 }
 
+/// Whether an unfinished write explains what the scan has `found`, and nothing from there on is noted as synced.
+fn is_hole_in_unsynced_data(
+    disk: &dyn Disk,
+    shelf: &Shelf,
+    found: Option<&ShelfError>,
+    others: bool,
+    log: &slog::Logger,
+) -> Result<bool, DiskError> {
+    let Some(ShelfError::Corrupt { offset, why, .. }) = found else { return Ok(false) };
+    let tip = shelf.tip();
+    let is_noted = tip.offset < synced::recorded_offset(disk, shelf.generation())?
+        && !mutant!(NotedHoleTakenAsTorn);
+    // The election relies on a member's record, so a missing one proves nothing.
+    let lacks_record = others && synced::read(disk)?.is_none();
+    if is_noted || lacks_record || !has_unwritten_sector(&*shelf.file(), &tip)? {
+        return Ok(false);
+    }
+    slog::warn!(log, "the end of the file is not recorded as synced, and a part of it never reached the disk, as after \
+        a power failure"; "offset" => offset, "what" => why);
+    Ok(true)
+}
+
 /// Returns the damage after the verified part of the file, if it may affect acknowledged transactions. `found` is what
 /// the scan has reported, and the file was noted as synced up to `noted`.
 fn find_damage_at_file_end(
@@ -177,20 +207,9 @@ fn find_damage_at_file_end(
     found: Option<ShelfError>,
     noted: u64,
     others: bool,
-    log: &slog::Logger,
 ) -> Result<Option<ShelfError>, StartError> {
     let tip = shelf.tip();
     let file = shelf.file();
-    // After a power failure the note can be a second behind, so damage after it may be in an acknowledged commit.
-    if let Some(ShelfError::Corrupt { offset, why, .. }) = &found
-        && !others
-        && tip.offset >= noted
-        && has_unwritten_sector(&*file, &tip)?
-    {
-        slog::warn!(log, "the end of the file is not recorded as synced, and a part of it never reached the disk, as \
-            after a power failure"; "offset" => offset, "what" => why);
-        return Ok(None);
-    }
     // Data that was synced is missing, even if the rest looks as if an append was interrupted. If the file is too
     // short, a single node has no source to fetch it from, and an administrator may have put an older copy there.
     if found.is_none() && tip.offset < noted && (others || file.len()? >= noted) {
@@ -299,10 +318,8 @@ fn replace_with_blank_file(
     damaged: Option<&str>,
     now: Now,
 ) -> Result<Shelf, StartError> {
-    // The generation of the lost file is not known either, so within this epoch no later generation makes up for the
-    // loss. Of a missing file, not even the length is known.
-    let unknown =
-        LossBound { epoch: promised, generation: Generation(u64::MAX), end: u64::MAX, bound: None };
+    // The generation of the lost file is not known. Of a missing file, not even the length is known.
+    let unknown = LossBound::unknown(promised);
     let mut keep_as = None;
     if let Some(name) = damaged {
         // An imported file has the name of the first generation, whatever its generation is.

@@ -25,7 +25,7 @@ pub use self::{
 use crate::delays::RetryTimer;
 use crate::node::state::{Context, DiskTaskPurpose, Event};
 use crate::storage::loss::LossBound;
-use crate::storage::task::DiskTask;
+use crate::storage::task::{DiskTask, RECOVERING};
 use crate::types::{BootId, Epoch, NodeId};
 
 /// What an administrator can do about a node whose disk has forgotten its promises or its votes. Messages add this
@@ -132,6 +132,14 @@ impl Voter {
 pub fn record_loss(loss: LossBound, cx: &mut Context) {
     cx.voter.begin_recovery(loss);
     cx.queue_task(DiskTaskPurpose::Housekeeping, DiskTask::NoteLoss(loss));
+}
+
+/// All lost data is back. The recovery ends when the disk no longer records the loss (`Role::on_recovered`).
+pub fn remove_record_of_loss(cx: &mut Context) {
+    if !cx.tasks.has_purpose(|purpose| matches!(purpose, DiskTaskPurpose::Recovered)) {
+        let names = vec![RECOVERING.to_string()];
+        cx.queue_task(DiskTaskPurpose::Recovered, DiskTask::Remove { names });
+    }
 }
 
 /// The disk has the promise of `epoch`. Returns the Raft leader that waits for this node's position in that epoch.

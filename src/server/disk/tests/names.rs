@@ -143,7 +143,13 @@ fn the_link_and_the_small_files_are_restored() {
 fn the_marks_of_a_loss_are_restored() {
     let disk = MemDisk::new();
     let file = begin(&disk);
-    let loss = LossBound { epoch: Epoch(2), generation: Generation(1), end: 9, bound: None };
+    let loss = LossBound {
+        epoch: Epoch(2),
+        generation: Generation(1),
+        end: 9,
+        bound: None,
+        is_torn: false,
+    };
     let look_now = || ExpectedFiles { loss: Some(loss), marks: vec![AMNESIAC], ..look_of(&file) };
     assert_eq!(restore_missing_files(&disk, &look_now()), restored(&[RECOVERING, AMNESIAC]));
     assert_eq!(loss::read(&disk, Epoch(2)).unwrap(), Some(loss));

@@ -124,6 +124,7 @@ fn report(member: &Member, beat: &Beat) -> VoterPositionReport {
         position: wire::decode_position("position", beat.position.as_ref()).expect("valid"),
         quarantined: beat.quarantined.clone(),
         is_recovering: false,
+        is_torn: false,
         ack_bound: None,
         next_generation: None,
         is_file_blank: false,

@@ -31,6 +31,7 @@ fn clean(seq: u64) -> VoterPositionReport {
         position: at(1, seq),
         quarantined: None,
         is_recovering: false,
+        is_torn: false,
         ack_bound: None,
         next_generation: None,
         is_file_blank: false,
@@ -139,6 +140,30 @@ fn half_of_the_voters_are_enough_while_another_one_recovers() {
     assert_eq!(voters_elected(2, &[clean(9)]), None, "nobody would acknowledge");
     assert_eq!(voters_elected(4, &[damaged(None), clean(8), clean(9)]), Some((3, 4)));
     assert_eq!(voters_elected(4, &[damaged(None), damaged(None), clean(9)]), None);
+}
+
+fn torn(seq: u64) -> VoterPositionReport {
+    VoterPositionReport { is_torn: true, position: at(1, seq), ..damaged(None) }
+}
+
+#[test]
+fn torn_voters_count_when_no_voter_may_have_more() {
+    let older = |seq| {
+        let position = Position { generation: Generation(0), ..at(1, seq) };
+        VoterPositionReport { position, ..clean(seq) }
+    };
+    let with_third = |third| [(1, torn(8)), (2, torn(9)), (3, third)];
+    for third in [torn(7), clean(7), older(9), damaged(Some(9))] {
+        let elect = elected(&with_third(third));
+        assert_eq!((elect.master, elect.floor_holder), (2, 2));
+    }
+    assert_eq!(elected(&with_third(clean(10))).master, 3);
+    assert_eq!(verdict(&with_third(older(10))), ElectionOutcome::Wait, "it rebases");
+    for third in [damaged(Some(10)), damaged(None)] {
+        assert!(blocked(&with_third(third)).contains("salvage"));
+    }
+    let why = blocked(&[(1, torn(8)), (2, torn(9))]);
+    assert!(why.contains("incomplete on n1 and n2") && why.contains("Start n3"), "{why}");
 }
 
 #[test]

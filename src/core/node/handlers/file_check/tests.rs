@@ -76,6 +76,7 @@ fn a_mark_that_is_being_removed_is_not_restored() {
         generation: Generation(1),
         end: 9,
         bound: None,
+        is_torn: false,
     };
     core.cx.voter.begin_recovery(loss);
     assert_eq!(expected_files(&core.cx).loss, Some(loss));

@@ -72,11 +72,18 @@ impl Elected {
         if !is_file_ready || !voter::may(Act::Serve, cx) {
             return false;
         }
+        // A node that was elected with a torn end has recovered when it has the floor, which has all that is committed.
+        // Its own disk counts for commits, so the record of the loss must be gone before the epoch starts.
+        let is_recovering = cx.voter.unrecovered_loss().is_some();
+        let has_durable_floor = cx.file.durable().order() >= self.floor.tip.order();
+        if is_recovering && (has_durable_floor || mutant!(ElectionEndsRecovery)) {
+            voter::remove_record_of_loss(cx);
+        }
         if cx.file.tip().order() < self.floor.tip.order() && !mutant!(FloorNotFetched) {
             cx.emit(Event::LacksFloor(self.floor, self.floor_holder));
             return false;
         }
-        !is_fetching
+        !is_fetching && !is_recovering
     }
 
     /// Appends the epoch start.

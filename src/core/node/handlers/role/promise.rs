@@ -11,7 +11,7 @@ use crate::node::state::{
 use crate::replication::wire;
 use crate::storage::loss::LossBound;
 use crate::storage::task::DiskTask;
-use crate::types::{Epoch, Generation, NodeId};
+use crate::types::{Epoch, NodeId};
 
 impl Role {
     /// The promise is on the disk: this node may report its position and acknowledge in this epoch.
@@ -69,6 +69,7 @@ impl Role {
             failing: self.failure_reason(cx).is_some(),
             bad_from: local_file::damage_offset_for_election(cx).map_or(0, |offset| offset + 1),
             recovering: cx.voter.unrecovered_loss().is_some() && cx.voter.quarantine().is_none(),
+            torn: voter::has_only_torn_end(cx),
             bound: voter::acknowledged_upper_bound(cx).map(|bound| wire::encode_position(&bound)),
         };
         cx.send(to, Kind::FenceReport(report));
@@ -157,10 +158,8 @@ impl Role {
         slog::warn!(cx.log, "this disk is new, or has lost its promise. The node neither votes nor acknowledges \
             until the next election, which follows by itself"; "epoch" => epoch.0);
         // Only an epoch after this one shows that the file has everything that this node has acknowledged.
-        let unknown =
-            LossBound { epoch, generation: Generation(u64::MAX), end: u64::MAX, bound: None };
-        let loss = cx.voter.unrecovered_loss().map_or(unknown, |loss| LossBound { epoch, ..loss });
-        voter::record_loss(loss, cx);
+        let loss = cx.voter.unrecovered_loss().unwrap_or(LossBound::unknown(epoch));
+        voter::record_loss(LossBound { epoch, is_torn: false, ..loss }, cx);
         self.promise_epoch(epoch, cx);
     }
 }

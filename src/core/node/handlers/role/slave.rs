@@ -20,12 +20,10 @@ use self::messages::{
 };
 use crate::node::handlers::role::Role;
 use crate::node::state::{
-    Act, Context, DiskTaskPurpose, Event, HandlerResult, consensus, local_file, peers, refuse,
-    voter,
+    Act, Context, Event, HandlerResult, consensus, local_file, peers, refuse, voter,
 };
 use crate::plausible::{SEQ_AHEAD_MAX, not_far_ahead};
 use crate::replication::wire;
-use crate::storage::task::{DiskTask, RECOVERING};
 use crate::types::{BootId, Chain, Epoch, NodeId, Seq, Tip};
 use crate::{shelf, work};
 
@@ -327,8 +325,7 @@ impl Slave {
         };
         cx.send(self.master, Kind::AppendReply(reply));
         if is_recovered {
-            let names = vec![RECOVERING.to_string()];
-            cx.queue_task(DiskTaskPurpose::Recovered, DiskTask::Remove { names });
+            voter::remove_record_of_loss(cx);
         }
     }
 

@@ -149,8 +149,9 @@ pub fn servable_file_with_base<'a>(
     base_hash: &[u8],
     cx: &'a Context,
 ) -> Option<&'a Shelf> {
-    // A node that has lost data itself is no source for others.
-    if cx.voter.quarantine().is_some() || cx.voter.unrecovered_loss().is_some() {
+    // A node that has lost data itself is no source for others. But a torn file may have the floor of an election.
+    let has_lost_data = cx.voter.unrecovered_loss().is_some_and(|loss| !loss.is_torn);
+    if cx.voter.quarantine().is_some() || has_lost_data {
         return None;
     }
     let should_close = |shelf: &&Shelf| {

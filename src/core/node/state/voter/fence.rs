@@ -21,7 +21,7 @@ impl Voter {
         if let Some(quarantined) = self.quarantine() {
             return Some(quarantined.clone());
         }
-        self.unrecovered_loss?;
+        let loss = self.unrecovered_loss?;
         let awaits_epoch = self.caught_up_in_epoch.is_some();
         let cause =
             if awaits_epoch { QuarantineCause::AwaitsEpoch } else { QuarantineCause::Recovering };
@@ -34,6 +34,10 @@ impl Voter {
                 "its file is damaged after offset {offset}, and no node that answers has these bytes intact. Nothing \
                  is deleted: the rest of the file is in orphans/"
             ),
+            None if loss.is_torn => {
+                "recovering: its last commits are incomplete, as after a power failure. It waits for a master, or for \
+                 all voters"
+            }
             None => "recovering: its file was damaged or lost, and it is fetching the missing data",
         };
         Some(Quarantine { cause: cause.into(), why: why.into() })
@@ -96,6 +100,13 @@ pub fn acknowledged_upper_bound(cx: &Context) -> Option<Position> {
     Some(Position { generation, base_hash: Chain::default(), tip })
 }
 
+/// Whether this node recovers from nothing but a torn end, and no other node has heard that it had synced more.
+pub fn has_only_torn_end(cx: &Context) -> bool {
+    let Some(loss) = cx.voter.unrecovered_loss.filter(|loss| loss.is_torn) else { return false };
+    cx.voter.quarantine().is_none()
+        && !voter::peer_recalls_later_ack(loss.epoch, cx.file.durable().seq, cx)
+}
+
 /// Whether the generation in a report agrees with the heartbeats of the same process. This matters only for the
 /// first election: it fixes the number of the first generation for ever, and nothing is agreed yet that the number
 /// could be compared with. If they differ, the report is ignored, and the controller asks again.
@@ -137,6 +148,7 @@ pub fn on_fence_report(from: NodeId, report: FenceReport, cx: &mut Context) -> H
         is_failing: report.failing,
         first_damaged_offset: report.bad_from.checked_sub(1),
         is_recovering: report.recovering,
+        is_torn: report.recovering && report.torn,
         ack_bound: bound.transpose().map_err(text)?,
     };
     if !agrees_with_heartbeat(from, &report, cx) {

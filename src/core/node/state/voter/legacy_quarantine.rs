@@ -69,6 +69,6 @@ fn begin_recovery_up_to(Position { generation, tip, .. }: Position, cx: &mut Con
         return;
     }
     let epoch = cx.voter.promised.max(tip.epoch);
-    let loss = LossBound { epoch, generation, end: tip.offset, bound: Some(tip) };
+    let loss = LossBound { epoch, generation, end: tip.offset, bound: Some(tip), is_torn: false };
     voter::record_loss(loss, cx);
 }

@@ -37,7 +37,7 @@ impl Slave {
         // A node that is already recovering has acknowledged nothing since the first loss.
         let bound = cx.voter.unrecovered_loss().map_or(Some(tip), |loss| loss.bound);
         let end = cx.voter.unrecovered_loss().map_or(tip.offset, |loss| loss.end.max(tip.offset));
-        let loss = LossBound { epoch: cx.voter.promised(), generation, end, bound };
+        let loss = LossBound { epoch: cx.voter.promised(), generation, end, bound, is_torn: false };
         slog::crit!(cx.log, "the end of the file is damaged and differs from the master's: it is kept aside and \
             fetched again. Until then this node neither votes nor acknowledges"; "from" => %point);
         voter::record_loss(loss, cx);
