@@ -317,6 +317,7 @@ mutants! {
     TornEndCutByMajority: "a voter with a torn end counts only if every voter has reported", "CTRL paper";
     NotedHoleTakenAsTorn: "a hole in data that is noted as synced is damage", "CTRL paper";
     ElectionEndsRecovery: "a node that is elected with a torn end recovers until it has the floor", "design";
+    PartsShareSectors: "the parts of a long append end with sectors", "packmaster 0.9.0";
     SyncNotNoted: "how far the file is synced is noted before anything is acknowledged", "packmaster 0.9.0";
     NoteBeforeSync: "an offset is noted as synced only after its sync", "design";
     NoteLowered: "a sync of the record keeps what later appends have noted", "design";

@@ -12,6 +12,7 @@ use crate::delays::{DISK_STUCK_MS, NOTE_SYNCED_MS};
 use crate::failover::speed::RecentDuration;
 use crate::milestones::{self, Milestone};
 use crate::node::state::{Context, Event, speed};
+use crate::shelf::damage::unwritten::SECTOR_BYTES;
 use crate::shelf::{self, ParsedTx};
 use crate::storage::task::DiskTask;
 use crate::types::{Epoch, Generation, Now, Tip};
@@ -224,14 +225,17 @@ impl LocalFile {
 }
 
 /// Writes `bytes`, which must be everything that was appended since `offset`. A long append is divided, so that
-/// the disk can report its progress (`storage::batch`).
+/// the disk can report its progress (`storage::batch`). The parts end with sectors: a start recognises an unfinished
+/// write only by a whole sector of zeros, and a sector that two parts share could reach the disk with only the first.
 pub fn write_appended(mut offset: u64, mut bytes: Bytes, cx: &mut Context) {
     let tip = cx.file.shelf.tip();
     assert_eq!(offset + bytes.len() as u64, tip.offset, "all that was appended is written");
     let generation = cx.file.shelf.generation();
     let file = cx.file.shelf.file();
-    let part_bytes = cx.setup.pacing.piece_max;
-    while bytes.len() as u64 > part_bytes {
+    let part_bytes_max = cx.setup.pacing.piece_max.next_multiple_of(SECTOR_BYTES);
+    while bytes.len() as u64 > part_bytes_max {
+        let part_bytes =
+            part_bytes_max - if !mutant!(PartsShareSectors) { offset % SECTOR_BYTES } else { 0 };
         let part = bytes.split_to(part_bytes as usize);
         let work = DiskTask::Append { file: file.clone(), offset, bytes: part, note_for: None };
         cx.queue_task(DiskTaskPurpose::AppendPart, work);
