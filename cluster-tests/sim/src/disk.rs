@@ -35,7 +35,7 @@ use packmaster_core::storage::{Disk, DiskError, DiskFile, DiskVerb};
 use trouble::DiskFaults;
 pub use trouble::{BuildDefect, Error, FreeSpace};
 
-const SECTOR: usize = 512;
+pub(crate) const SECTOR: usize = 512;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Entry {

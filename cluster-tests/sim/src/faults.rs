@@ -12,6 +12,7 @@ use super::rng::Rng;
 pub mod weight {
     pub const CRASH: usize = 0;
     pub const CRASH_IN_DISK: usize = 1;
+    pub const CRASH_ALL: usize = 2;
     pub const STALL: usize = 3;
     pub const CUT: usize = 4;
     pub const LOSSY: usize = 5;
@@ -310,7 +311,7 @@ impl Schedule {
         if rng.chance(400) || options.spares > 0 || options.rescue || options.gives_up {
             unlucky.clear();
         }
-        if options.away || options.loses_disk || options.damages_sole_voter {
+        if options.away || options.loses_disk || options.damages_sole_voter || options.tears {
             unlucky.clear();
         }
         if options.rollbacks > 0 {

@@ -143,6 +143,8 @@ pub struct Options {
     pub rot_all: bool,
     /// Beside a witness: in the middle of the faults, the master is left alone and then its disk is damaged.
     pub damages_sole_voter: bool,
+    /// Each commit has several sectors, and a power failure may lose any of them. No disk is damaged.
+    pub tears: bool,
     /// After the faults, the same bit flips on all running nodes: in live data, and then in garbage.
     pub common_rot: bool,
     /// No disk is admitted and no pause is ended, unless the status advises it.
@@ -322,6 +324,7 @@ impl Default for Options {
             live_rot_permille: 0,
             rot_all: false,
             damages_sole_voter: false,
+            tears: false,
             common_rot: false,
             operator: None,
             returns_to_single_node: false,
@@ -631,6 +634,19 @@ impl Options {
     pub fn with_cuts() -> Options {
         let usual = Options::default();
         Options { cuts: true, faults: false, faults_ms: 1000, last_pack_permille: 0, ..usual }
+    }
+
+    /// The power of all nodes fails often, and leaves holes in their files. The seed chooses the members.
+    pub fn with_blackouts(seed: u64) -> Options {
+        let members = match seed % 5 {
+            0 => Options::with_witness(),
+            1 => Options { nodes: 2, ..Options::default() },
+            2 => Options { nodes: 5, ..Options::default() },
+            3 => Options::with_learners(),
+            _ => Options::default(),
+        };
+        let favour = vec![(weight::CRASH_ALL, 100), (weight::ROT_MOST, 0)];
+        Options { tears: true, favour, every_us: Some(400_000), siege_permille: 0, ..members }
     }
 
     /// Two data nodes and a witness.

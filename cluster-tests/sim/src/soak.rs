@@ -37,6 +37,9 @@ pub fn options_of(seed: u64) -> Options {
     if Rng::new(seed ^ 0x6275_7379).chance(300) {
         return Options::with_switches(Switches::default());
     }
+    if Rng::new(seed ^ 0x7465_6172).chance(100) {
+        return Options::with_blackouts(rng.number());
+    }
     let mut kinds = under_random_faults();
     kinds.extend(around_one_hardship(&mut rng));
     kinds.swap_remove(rng.index(kinds.len()))

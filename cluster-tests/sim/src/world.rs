@@ -7,6 +7,7 @@
 //! `inject` (faults), `siege` (low bandwidth), `machines` (speeds) and `end` (the last checks).
 
 mod away;
+mod blackout;
 mod busy;
 mod claims;
 mod clients;
@@ -144,6 +145,8 @@ pub struct World {
     loss: UnsyncedWriteLoss,
     /// No new faults are injected before this time.
     calm_until: u64,
+    /// No append is synced up to this time: see `blackout`.
+    syncs_hang_until: u64,
     /// The only node of this run that may build wrong bases.
     wrong_builder: Option<usize>,
     /// The newest answer to an administrator.
@@ -263,8 +266,8 @@ impl World {
             _ if !schedule.unlucky.is_empty() || options.damages_sole_voter => {
                 UnsyncedWriteLoss::Ordered
             }
-            true => UnsyncedWriteLoss::Ordered,
-            false => UnsyncedWriteLoss::Any,
+            true if !options.tears => UnsyncedWriteLoss::Ordered,
+            _ => UnsyncedWriteLoss::Any,
         };
         if !schedule.unlucky.is_empty() {
             hosts.iter().for_each(|host| host.medium.lock().fail_in_order());
@@ -317,6 +320,7 @@ impl World {
             wrong_builder: None,
             last_reply: None,
             calm_until: 0,
+            syncs_hang_until: 0,
             mending: false,
             repaired_at: 0,
             unprovable: false,
@@ -573,6 +577,7 @@ impl World {
             Event::CopierTurn { copier } => self.copier_turn(copier),
             Event::EarlyDeath { node, .. } => self.die_early(node),
             Event::Fault => self.next_fault(),
+            Event::Blackout => self.black_out(),
             Event::Resume { node } => self.resume(node),
             Event::Uncut { way } => self.uncut(way),
             Event::NoLoss => self.loss_permille = 0,

@@ -157,6 +157,21 @@ impl DiskState {
         }
     }
 
+    /// All of the current file reaches the medium, but zeros stay from the offset `hole` to the end of its sector.
+    pub fn write_back_current(&mut self, hole: Option<usize>) {
+        for (_, number) in self.files_of(DamageTarget::Data) {
+            if let Some(inode) = self.inodes.get_mut(&number) {
+                inode.changed_from = inode.changed_from.min(inode.durable.len() as u64);
+                inode.pending.clear();
+                inode.durable.clone_from(&inode.written);
+                if let Some(at) = hole {
+                    inode.overwrite(at, &[0; SECTOR][at % SECTOR..]);
+                }
+                self.changed.insert(number);
+            }
+        }
+    }
+
     /// Flips a bit that a running process reads but did not write. With `early`, it is in the first half of the file.
     pub fn rot_alive(&mut self, part: DamageTarget, early: bool, rng: &mut Rng) -> Option<String> {
         let files = self.files_of(part);

@@ -86,6 +86,9 @@ impl World {
     }
 
     pub(super) fn disk_run(&mut self, node: usize) {
+        if self.postpone_if_sync_hangs(node) {
+            return;
+        }
         let life = self.hosts[node].life;
         let slow = self.hosts[node].slow;
         let process = self.process(node);

@@ -130,6 +130,7 @@ pub(super) enum Event {
         copier: usize,
     },
     Fault,
+    Blackout,
     EarlyDeath {
         node: usize,
         life: u64,

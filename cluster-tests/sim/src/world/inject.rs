@@ -37,7 +37,10 @@ impl World {
             fault
         };
         let Some(fault) = fault.filter(|_| self.now >= self.calm_until) else { return };
-        if self.inject(&fault) {
+        if matches!(fault, Fault::CrashAll { power: true }) {
+            self.begin_blackout();
+            World::add(&mut self.faults, fault.name(), 1);
+        } else if self.inject(&fault) {
             World::add(&mut self.faults, fault.name(), 1);
         }
     }

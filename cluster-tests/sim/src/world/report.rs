@@ -6,7 +6,7 @@ use super::World;
 use crate::{Counts, Report};
 
 /// Rare branches of the nodes, each with the beginning of the message that a node logs when it takes that branch.
-const SAID: [(&str, &str); 50] = [
+const SAID: [(&str, &str); 51] = [
     ("gap in a proxy's feed", "the node does not remember all changes"),
     (
         "proxy's position disproved",
@@ -17,6 +17,7 @@ const SAID: [(&str, &str); 50] = [
     ("proxy finds an earlier epoch", "the cluster was put back to an earlier epoch"),
     ("saved index made again", "the saved index cannot be read"),
     ("torn tail cut", "the file ends inside its last transaction"),
+    ("hole in unsynced data", "the end of the file is not recorded as synced"),
     ("orphan made", "cut back to the common point"),
     ("local rebuild", "rebasing: building the generation from our own file"),
     ("tail fetch", "rebasing: fetching what our generation lacks"),

@@ -12,7 +12,7 @@
 //!   met. The story then continues, because the properties must hold anyway. A test decides how many seeds may miss.
 //!
 //! Nodes are numbered from 0, and each node has one client with the same number. The verbs of a story are in `nodes`,
-//! `clients`, `messages`, `admin`, `mishaps`, `load` and `space`.
+//! `clients`, `messages`, `admin`, `mishaps`, `power`, `load` and `space`.
 
 mod admin;
 mod clients;
@@ -21,6 +21,7 @@ mod load;
 mod messages;
 mod mishaps;
 mod nodes;
+mod power;
 mod run;
 mod space;
 
@@ -31,6 +32,7 @@ use std::time::Duration;
 pub use admin::StartedPack;
 pub use crash_point::CrashAt;
 pub use messages::{MessageCopy, MessageKind, Receivers};
+pub use power::Unsynced;
 pub use run::{Outcome, Setup, Story, check};
 
 use super::World;

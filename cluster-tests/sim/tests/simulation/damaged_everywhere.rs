@@ -1,4 +1,5 @@
-//! SoundIsEnough: all nodes stop, and all their files are damaged; or the disk of the only voter is.
+//! SoundIsEnough: all nodes stop, and all their files are damaged; or the disk of the only voter is. PowerFailureHeals:
+//! their files only look damaged.
 
 use packmaster_sim::Options;
 
@@ -12,8 +13,13 @@ short_and_long!(
     damaged_files_of_all_nodes_restore_each_other,
     damaged_files_beside_a_witness_restore_each_other,
     damaged_files_of_a_single_node_are_restored_or_kept,
-    damaged_files_of_the_only_voter_are_restored_or_named
+    damaged_files_of_the_only_voter_are_restored_or_named,
+    power_failures_of_all_nodes_need_no_operator
 );
+
+fn power_failures_of_all_nodes_need_no_operator(length: Length) {
+    length.demand(&length.run(5, 100, Options::with_blackouts), &["hole in unsynced data"]);
+}
 
 fn damaged_files_of_all_nodes_restore_each_other(length: Length) {
     length.all_happen(&Options::with_all_damaged(), 30, &[SOUND, RESTORED, SAYS_WHY]);

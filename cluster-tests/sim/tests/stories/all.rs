@@ -40,6 +40,7 @@ mod oids;
 mod pack_restarts;
 mod pack_waits;
 mod packs;
+mod power;
 mod quarantine;
 mod queues;
 mod raft_logs;
@@ -97,6 +98,13 @@ pub fn story_for(mutant: Mutant) -> Option<Story> {
         M::FloorNotFetched => losses::an_elected_node_fetches_the_commits_that_it_lacks,
         M::UnknownBoundCounts => losses::no_node_is_elected_while_the_last_commits_are_missing,
         M::SyncNotNoted => losses::damage_to_the_last_commit_before_a_kill_is_no_torn_end,
+        M::TornEndAwaitsRepair => power::three_nodes_return_with_holes_in_unsynced_commits,
+        M::TornEndCutByMajority => {
+            power::a_torn_end_is_not_given_up_before_every_voter_has_reported
+        }
+        M::NotedHoleTakenAsTorn => power::holes_in_a_commit_that_is_noted_as_synced_are_no_torn_end,
+        M::ElectionEndsRecovery => power::an_elected_torn_node_recovers_until_it_has_the_floor,
+        M::PartsShareSectors => power::nodes_return_with_holes_between_the_parts_of_a_commit,
         M::RaftLogMadeAnew => losses::a_node_that_has_lost_its_raft_log_does_not_vote,
         M::RaftSendsEarly => losses::a_raft_entry_is_not_acknowledged_before_it_is_durable,
         M::LeadsBeforeTermStored => sole_voter::a_sole_voter_dies_before_its_term_is_stored,

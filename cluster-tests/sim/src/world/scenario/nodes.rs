@@ -215,13 +215,8 @@ impl Scenario {
     /// Zeros replace the last durable transaction in the data file of a node that is down.
     pub fn zero_last_transaction(&mut self, node: usize) {
         self.world.ledger.disk_damaged(node, DiskCondition::Damaged);
-        let mut disk = self.world.hosts[node].medium.lock();
-        let bytes = disk.durable_file("current.durus").expect("a data file").durable();
-        let next = |at: &usize| Some(at + 8 + crate::parse::be64(bytes, *at)? as usize);
-        let starts = std::iter::successors(Some(8), next).take_while(|at| *at < bytes.len());
-        let last = starts.last().expect("a base");
-        disk.zero_current_from(last);
-        drop(disk);
+        let last = self.last_transaction_offset(node);
+        self.world.hosts[node].medium.lock().zero_current_from(last);
         self.world.hosts[node].damaged = true;
         self.world.look(node);
     }
