@@ -17,5 +17,6 @@ pub mod saved_index;
 pub mod slow_lines;
 pub mod slow_master;
 pub mod stalls;
+pub mod torn_ends;
 pub mod truncated_alone;
 pub mod vanished_files;

@@ -1,4 +1,4 @@
-//! A single node tells an unfinished write from damage, wherever the transaction lies in the sectors of the disk.
+//! A node tells an unfinished write from damage, wherever the transaction lies in the sectors of the disk.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -6,9 +6,10 @@ use std::sync::Arc;
 use super::open_current_file;
 use crate::shelf::Shelf;
 use crate::shelf::testing::{commit, get, put};
+use crate::storage::loss::LossBound;
 use crate::storage::mem::MemDisk;
-use crate::storage::task::{CURRENT, FIRST, RECOVERING};
-use crate::storage::{Disk, synced};
+use crate::storage::task::{CURRENT, FIRST};
+use crate::storage::{Disk, loss, synced};
 use crate::types::{Epoch, Generation, Now};
 
 const SECTOR: usize = 512;
@@ -50,6 +51,11 @@ impl Unrecorded {
 
     /// Whether a single node that starts with the changed file records a loss, instead of cutting off a torn end.
     fn is_damage(&self, change: impl FnOnce(&mut [u8])) -> bool {
+        self.loss_at_start(false, change).is_some()
+    }
+
+    /// The loss that a node records when it starts with the changed file. With `others`, it is a member of a cluster.
+    fn loss_at_start(&self, others: bool, change: impl FnOnce(&mut [u8])) -> Option<LossBound> {
         let mut bytes = self.bytes.clone();
         change(&mut bytes);
         let memory = Arc::new(MemDisk::default());
@@ -60,8 +66,8 @@ impl Unrecorded {
         let log = slog::Logger::root(slog::Discard, slog::o!());
         let now = Now { mono_us: 1, wall_us: 1 };
         let hashing = Box::new(sha1::Sha1::default());
-        open_current_file(&disk, Epoch(1), &log, now, false, true, hashing).unwrap();
-        disk.exists(RECOVERING).unwrap()
+        open_current_file(&disk, Epoch(1), &log, now, others, true, hashing).unwrap();
+        loss::read(&*disk, Epoch(1)).unwrap()
     }
 
     /// The damaged bytes of the transaction, counted from its start, that the node takes for an unfinished write.
@@ -112,4 +118,30 @@ fn every_unwritten_sector_is_a_torn_end() {
             assert!(!file.is_damage(lose), "{:?} without the sectors {missing:b}", file.tx);
         }
     }
+}
+
+#[test]
+fn a_member_takes_unwritten_sectors_for_a_torn_end_wherever_they_begin() {
+    let mut mistaken = Vec::new();
+    for (count, is_last) in (1..=SECTOR).flat_map(|count| [(count, true), (count, false)]) {
+        let file = Unrecorded::beginning_with(count, &[7; 500], is_last);
+        let unsynced = file.tx.start..file.bytes.len();
+        let first = unsynced.start / SECTOR;
+        for missing in 1..1_u32 << (unsynced.end.div_ceil(SECTOR) - first) {
+            let is_missing = |at: &usize| missing >> (at / SECTOR - first) & 1 == 1;
+            let lose =
+                |bytes: &mut [u8]| unsynced.clone().filter(is_missing).for_each(|at| bytes[at] = 0);
+            if file.loss_at_start(true, lose).is_some_and(|loss| !loss.is_torn) {
+                mistaken.push((count, is_last, missing));
+            }
+        }
+    }
+    assert_eq!(mistaken, [], "bytes in the first sector, whether it is last, missing sectors");
+}
+
+#[test]
+fn a_member_takes_other_bytes_than_zeros_for_damage() {
+    let file = Unrecorded::new(0, &[7; 1500], true);
+    let loss = file.loss_at_start(true, |bytes| bytes[file.tx.start + 100..][..1024].fill(1));
+    assert!(loss.is_some_and(|loss| !loss.is_torn));
 }
