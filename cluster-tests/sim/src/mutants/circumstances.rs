@@ -182,7 +182,7 @@ pub fn options_for(mutant: Mutant) -> Options {
             favour: vec![(weight::CUT, 40), (weight::CRASH, 20), (weight::PROMOTE, 40)],
             ..usual
         },
-        M::RecoveringCounts | M::CorruptionCutAsTorn | M::RecoveringAccused => Options {
+        M::RecoveringCounts | M::RecoveringAccused => Options {
             every_us: Some(150_000),
             favour: vec![(weight::ROT, 60), (weight::PROMOTE, 30), (weight::CUT, 20)],
             ..usual

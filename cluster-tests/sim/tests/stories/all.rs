@@ -102,7 +102,9 @@ pub fn story_for(mutant: Mutant) -> Option<Story> {
         M::TornEndCutByMajority => {
             power::a_torn_end_is_not_given_up_before_every_voter_has_reported
         }
-        M::NotedHoleTakenAsTorn => power::holes_in_a_commit_that_is_noted_as_synced_are_no_torn_end,
+        M::NotedHoleTakenAsTorn | M::CorruptionCutAsTorn => {
+            power::holes_in_a_commit_that_is_noted_as_synced_are_no_torn_end
+        }
         M::ElectionEndsRecovery => power::an_elected_torn_node_recovers_until_it_has_the_floor,
         M::PartsShareSectors => power::nodes_return_with_holes_between_the_parts_of_a_commit,
         M::RaftLogMadeAnew => losses::a_node_that_has_lost_its_raft_log_does_not_vote,
