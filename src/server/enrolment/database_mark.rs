@@ -22,8 +22,10 @@ use crate::disk::durable;
 use crate::disk::posix::PosixDisk;
 use crate::system::{follow_links, free_path_beside, parent, quoted_path};
 
-const MARKER_TEXT: &str = "packmaster has a database in this directory, and creates none in its place while this file exists.\n";
-pub const LOST_DISK_ADVICE: &str = "If the directory is lost and the cluster has other members, follow \"A lost disk\" in guides/trouble.md.";
+const MARKER_TEXT: &str = "packmaster has a database in this directory, and creates none in its place while this \
+    file exists.\n";
+pub const LOST_DISK_ADVICE: &str = "If the directory is lost and the cluster has other members, follow \
+    \"A lost disk\" in guides/trouble.md.";
 
 /// The markers of one data directory. They need not exist.
 pub struct DatabaseMark {

@@ -195,8 +195,8 @@ fn replace_by_link(file: &Path, target: &Path) -> io::Result<()> {
     renamed.and_then(|()| sync_dir(parent(file)))
 }
 
-/// The lock keeps stock Durus out. Root takes the path from a service's directory, so it replaces only a database, or an
-/// empty file.
+/// The lock keeps stock Durus out. Root takes the path from a service's directory, so it replaces only a database, or
+/// an empty file.
 fn open_unused_database(path: &Path) -> io::Result<File> {
     let (file, mut head) = (File::open(path)?, Vec::new());
     file.try_lock_shared().map_err(|_| io::Error::other("a program has it open"))?;

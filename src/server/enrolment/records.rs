@@ -171,7 +171,7 @@ impl Records {
         let path = removal_path(home);
         let inside = self.exists(&path).then(|| read_end(&path));
         let end = inside.or_else(|| end_beside(home, home).filter(|_| self.former_place.is_none()));
-        // The files of its replacement were copied back over the directory, which leaves `removed`, or are mounted here.
+        // Its replacement's files were copied back over the directory, which leaves `removed`, or are mounted here.
         let source = self.former_place.as_ref().unwrap_or(home);
         self.removal = end.filter(|end| {
             !matches!(end, End::Replaced(Replacement { copy, is_mounted_on_path: false }) if copy.is_same(source))

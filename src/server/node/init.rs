@@ -24,9 +24,9 @@ use crate::telemetry;
 pub enum Verb {
     /// Create a cluster with this node as its only member; run it once, as the user that runs the node
     #[command(
-        after_help = "The configuration must have `join`, or list only this node. The command sets up the empty data directory, imports \
-        the file in `import` if there\nis one, and exits.\nThen start this node and the others, and add each of the \
-        others with `packmaster ctl member add NODE`.\nExample: packmaster cluster init --config \
+        after_help = "The configuration must have `join`, or list only this node. The command sets up the empty data \
+        directory, imports the file in `import` if there\nis one, and exits.\nThen start this node and the others, and \
+        add each of the others with `packmaster ctl member add NODE`.\nExample: packmaster cluster init --config \
         /etc/packmaster/packmaster.toml"
     )]
     Init {

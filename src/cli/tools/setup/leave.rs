@@ -52,7 +52,8 @@ The node stops, and does not start again by mistake. Its directory stays. The fi
 is packed.
 Example: packmaster leave site-stock.durus")]
 pub struct Args {
-    /// The new file; it may be the dead link that `serve` has left [default: CLUSTER-stock.durus, next to the directory of the node]
+    /// The new file; it may be the dead link that `serve` has left [default: CLUSTER-stock.durus, next to the
+    /// directory of the node]
     file: Option<PathBuf>,
     /// The directory of the node [default: the node of the current directory, or else the only one of this host]
     #[arg(long, value_name = "DIR")]

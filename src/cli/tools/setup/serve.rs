@@ -49,8 +49,9 @@ const FALLBACK_PORT_COUNT: u16 = 20;
     mut_arg("address", |address| address.alias("ad")),
     after_help = "\
 The first start imports the file into a directory next to it. The file gets another name, and its path becomes a \
-dead link; `packmaster leave` writes a current one. The same command starts the node again, and Ctrl-C stops it. Give --host, --port and the other \
-addresses at each start; the remaining options are saved in packmaster.toml in that directory.
+dead link; `packmaster leave` writes a current one. The same command starts the node again, and Ctrl-C stops it. \
+Give --host, --port and the other addresses at each start; the remaining options are saved in packmaster.toml in \
+that directory.
 If the file does not exist, the database starts empty. No database is created if a marker file or a member of a \
 cluster shows that a node has been here.
 Without --port, a new database avoids the ports of the directories beside it and of services, and keeps its port.
@@ -350,8 +351,9 @@ fn write_config_and_certs(
     let (data, file) = (home.path().display(), file.display());
     match (imports, has_file) {
         (true, true) => outln!(
-            "Importing {file} into {data}.\nThe original gets another name, and a dead link takes its place. `cp -a`, \
-             `rsync -a` and `tar`\nthen save only that link: use `packmaster ctl backup`. `packmaster leave` is the way back."
+            "Importing {file} into {data}.\nThe original gets another name, and a dead link takes its place. \
+             `cp -a`, `rsync -a` and `tar`\nthen save only that link: use `packmaster ctl backup`. \
+             `packmaster leave` is the way back."
         ),
         (true, false) => {
             outln!("{file} does not exist, so an empty database is created in {data}.")

@@ -7,6 +7,7 @@ use super::{Facts, Finding};
 use crate::admin::model::Status;
 use crate::next_step::{NextStep, ctl, quoted, run};
 
+/// The code of the problem, for the commands that refuse while it lasts.
 pub const COMMITS_MISSING_CODE: &str = "commits_missing";
 
 impl Status {
