@@ -1,4 +1,6 @@
 """Real file systems whose power can be cut, and the processes that use them."""
+from __future__ import annotations
+
 import fcntl
 import os
 import signal
@@ -89,7 +91,7 @@ class Command:
         wait_for(self.line, self.has_spoken)
         return self.process.poll() in (None, 0)
 
-    def check(self) -> 'Command':
+    def check(self) -> Command:
         if not self.has_succeeded():
             raise Failed(f'{self.line}\n{self.text()}')
         return self

@@ -237,42 +237,42 @@ def interrupt_commands(kind, library):
 def expect_failure(check, *arguments):
     try:
         check(*arguments)
-    except (AssertionError, Failed):
+    except (AssertionError, Failed) as error:
+        print(f'          as it must: {error!r:.200}')
         return
     raise SystemExit('the check passes although nothing is synced')
 
 
-def interrupt_a_cluster(kind, variables, rounds):
+def interrupt_a_cluster(scene, kind, variables, rounds):
     """Three nodes lose their power under load and during packs: one at a time, and all at once."""
-    with Scene('power') as scene:
-        disks = [Disk(scene, scene.home / f'd{index}', kind) for index in range(3)]
-        addresses = [f'127.0.0.1:{2972 + index}' for index in range(3)]
+    disks = [Disk(scene, scene.home / f'd{index}', kind) for index in range(3)]
+    addresses = [f'127.0.0.1:{2972 + index}' for index in range(3)]
 
-        def start(line):
-            command = Command(scene, f'exec packmaster {line}', variables)
-            scene.callback(command.stop, signal.SIGKILL)
-            return command
+    def start(line):
+        command = Command(scene, f'exec packmaster {line}', variables)
+        scene.callback(command.stop, signal.SIGKILL)
+        return command
 
-        def wait_until_healthy():
-            wait_for('a good check', lambda: run(BINARY, 'status', '--check', '--data', disks[0].path / 'n'), 60)
+    def wait_until_healthy():
+        wait_for('a good check', lambda: run(BINARY, 'status', '--check', '--data', disks[0].path / 'n'), 60)
 
-        nodes = [start('serve --file d0/shop.durus --data d0/n --advertise 127.0.0.1').check()]
-        for index in 1, 2:
-            token = re.search(r'pm1_\w+', start('invite --data d0/n').check().text())[0]
-            nodes.append(start(f'join {token} --data d{index}/n --port {2972 + index}').check())
-        writers = scene.writers(addresses, pace_s=0.002)
-        for number in range(rounds):
-            chosen = range(3) if number % 2 == 0 else [RANDOM.randrange(3)]
-            pack = start('ctl pack --data d0/n') if number % 3 else None
-            writers.wait_for_progress(RANDOM.randrange(1, 20))
-            cut_power([disks[index] for index in chosen], [nodes[index] for index in chosen] + [pack] * bool(pack))
-            for index in chosen:
-                nodes[index] = start(f'join --data d{index}/n')
-            for index in chosen:
-                nodes[index].check()
-            wait_until_healthy()
-        writers.wait_for_progress()
-        print(f'          {writers.check(*addresses)}')
+    nodes = [start('serve --file d0/shop.durus --data d0/n --advertise 127.0.0.1').check()]
+    for index in 1, 2:
+        token = re.search(r'pm1_\w+', start('invite --data d0/n').check().text())[0]
+        nodes.append(start(f'join {token} --data d{index}/n --port {2972 + index}').check())
+    writers = scene.writers(addresses, pace_s=0.002)
+    for number in range(rounds):
+        chosen = range(3) if number % 2 == 0 else [RANDOM.randrange(3)]
+        pack = start('ctl pack --data d0/n') if number % 3 else None
+        writers.wait_for_progress(RANDOM.randrange(1, 20))
+        cut_power([disks[index] for index in chosen], [nodes[index] for index in chosen] + [pack] * bool(pack))
+        for index in chosen:
+            nodes[index] = start(f'join --data d{index}/n')
+        for index in chosen:
+            nodes[index].check()
+        wait_until_healthy()
+    writers.wait_for_progress()
+    print(f'          {writers.check(*addresses)}')
 
 
 def interrupt_a_service(kind):
@@ -317,8 +317,10 @@ with Scene('power') as build:
     for file_system in 'ext4', 'xfs':
         interrupt_commands(file_system, preloaded)
         if is_selected(f'{file_system}: a cluster'):
-            interrupt_a_cluster(file_system, {}, 3 * CUTS)
+            with Scene('power') as own:
+                interrupt_a_cluster(own, file_system, {}, 3 * CUTS)
         if is_selected(f'{file_system}: a service'):
             interrupt_a_service(file_system)
     if is_selected('ext4: a cluster must fail without syncs'):
-        expect_failure(interrupt_a_cluster, 'ext4', {'LD_PRELOAD': str(preloaded), 'NO_SYNCS': '1'}, 1)
+        with Scene('power') as own:
+            expect_failure(interrupt_a_cluster, own, 'ext4', {'LD_PRELOAD': str(preloaded), 'NO_SYNCS': '1'}, 1)
