@@ -26,18 +26,19 @@ const FORBIDDEN: [&str; 16] = [
 ];
 
 /// The modules that may use them, with the modules below them.
-const EXEMPT: [&str; 16] = [
+const EXEMPT: [&str; 17] = [
     // They are the durable ways.
     "server/disk/durable",
     "server/disk/posix",
     "server/disk/private",
     // They stream a large file or add a link, and then sync that themselves.
+    "cli/ctl/observe/record",
     "cli/ctl/recover/backup/part",
-    "cli/ctl/recover/orphans",
     "cli/tools/replicate/waiting",
     "cli/tools/shelf/pack",
     "server/enrolment/original",
     // No later start needs what they write.
+    "cli/ctl/recover/restore/pipe",
     "cli/tools/drill",
     "cli/tools/manual",
     "cli/tools/playground",
@@ -72,7 +73,8 @@ fn only_the_durable_ways_create_and_rename_files() {
 
 #[test]
 fn a_call_an_import_and_a_call_in_a_macro_are_all_found() {
-    let source = "use std::fs::{self, rename}; fn f() { fs::write(a, b); ensure!(File::create(a).is_ok()); fs::read(a); }";
+    let source = "use std::fs::{self, rename}; fn f() { fs::write(a, b); \
+                  ensure!(File::create(a).is_ok()); fs::read(a); }";
     let module = Module { path: "src/cli".into(), items: syn::parse_file(source).unwrap().items };
     assert_eq!(
         forbidden_in(&module),

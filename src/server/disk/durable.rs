@@ -99,11 +99,12 @@ pub fn sync_tree(path: &Path) -> io::Result<()> {
     })
 }
 
+/// Hidden directories are left out: a file server shows its snapshots in them.
 fn add_entries(directory: &Path, all: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         let Ok(kind) = entry.file_type() else { continue };
         all.extend((kind.is_file() || kind.is_dir()).then(|| entry.path()));
-        if kind.is_dir() {
+        if kind.is_dir() && !entry.file_name().as_encoded_bytes().starts_with(b".") {
             add_entries(&entry.path(), all);
         }
     }

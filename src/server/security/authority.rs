@@ -67,8 +67,9 @@ impl Authority {
             let why = "a CA already exists: use it, or choose another --dir";
             return Err(SecurityError::invalid(directory, why));
         }
-        replace_file(&directory.join("ca.key"), &key.serialize_pem(), 0o600)?;
-        replace_file(&directory.join("ca.pem"), &certificate.pem(), 0o644)
+        // The key comes last, so that an interrupted command can be repeated.
+        replace_file(&directory.join("ca.pem"), &certificate.pem(), 0o644)?;
+        replace_file(&directory.join("ca.key"), &key.serialize_pem(), 0o600)
     }
 
     pub fn open(directory: &Path) -> Result<Authority> {

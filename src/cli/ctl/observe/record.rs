@@ -8,6 +8,7 @@ use packmaster_core::admin::model::{NodeStatus, Status};
 use packmaster_core::admin::render::shell::quoted;
 use packmaster_proto::admin::Record;
 use packmaster_proto::admin::admin_request::Verb;
+use packmaster_server::disk::durable;
 use packmaster_server::disk::private;
 
 use crate::client::{Client, Failure, refused};
@@ -36,6 +37,7 @@ pub(in crate::ctl) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Fai
     let name = &node.name;
     let path = args.to.clone().unwrap_or_else(|| format!("{}.rec", name.replace('/', "_")).into());
     create_private_file(&path)?.write_all(&recording).map_err(refused)?;
+    durable::sync_tree(&path).map_err(refused)?;
     let file = path.to_string_lossy();
     let bytes = recording.len();
     let replay = format!("packmaster replay {}", quoted(&file));

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use packmaster_proto::admin;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_server::config::OutputFormat;
+use packmaster_server::disk::durable;
 use packmaster_server::errln;
 use packmaster_server::system::wall_us;
 
@@ -86,6 +87,9 @@ pub(in crate::ctl) fn run(
     }
     add("summary.txt", format!("{}\n{}\n", status.summary, missing.join("\n")).as_bytes())?;
     archive.finish().map_err(failed)?;
+    if !is_standard_output {
+        durable::sync_tree(to).map_err(failed)?;
+    }
     let data = if args.with_data { "data" } else { "no data" };
     let mut text = format!("Saved {name}. It contains {data} of objects.");
     text += format!("\n{}", missing.join("\n")).trim_end();

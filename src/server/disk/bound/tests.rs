@@ -6,8 +6,8 @@ use packmaster_core::storage::file_check::Displaced;
 use packmaster_core::storage::{Disk, DiskFile, whole};
 
 use crate::bound_fs;
+use crate::disk::durable;
 use crate::disk::posix::{DirLock, PosixDisk};
-use crate::security::issuing::replace_file;
 
 fn locked(top: &Path) -> (PathBuf, PosixDisk, DirLock) {
     let data = top.join("parent/data");
@@ -48,12 +48,12 @@ fn other_writers_are_refused_under_each_name_of_the_path() {
     let (data, _disk, _lock) = locked(top.path());
     let alias = top.path().join("alias");
     std::os::unix::fs::symlink(&data, &alias).unwrap();
-    replace_file(&data.join("own"), "own", 0o600).unwrap();
+    durable::write(&data.join("own"), "own", 0o600).unwrap();
     fs::rename(&data, top.path().join("old")).unwrap();
     fs::create_dir(&data).unwrap();
     for directory in [&data, &alias, &data.join("../data")] {
         crate::disk::durable::write(&directory.join("a"), "a", 0o600).unwrap_err();
-        replace_file(&directory.join("b"), "b", 0o600).unwrap_err();
+        durable::write(&directory.join("b"), "b", 0o600).unwrap_err();
         whole::write(&PosixDisk::new(directory), "c", b"c").unwrap_err();
     }
     assert!(is_empty(&data));

@@ -104,9 +104,6 @@ pub fn lock(config: &Config) -> Result<(Arc<CheckedDisk>, DirLock), PrepareError
         .map_err(|source| PrepareError::Make { path: config.data.clone(), source })?;
     let disk = PosixDisk::new(&config.data).private();
     let lock = disk.lock()?;
-    // The directory may be a fresh copy, and the node's own syncs cover only what it writes.
-    durable::sync_tree(&config.data)
-        .map_err(|error| disk_error("sync", &config.data.to_string_lossy(), error))?;
     Ok((Arc::new(CheckedDisk::new(Arc::new(disk))), lock))
 }
 
@@ -117,6 +114,9 @@ pub(crate) fn prepare_locked(
     new_disk: [u8; 16],
     log: &Logger,
 ) -> Result<PreparedDataDirectory, PrepareError> {
+    // The directory may be a fresh copy, and the node's own syncs cover only what it writes.
+    durable::sync_tree(&config.data)
+        .map_err(|error| disk_error("sync", &config.data.to_string_lossy(), error))?;
     let all_files: Arc<dyn Disk> = disk.clone();
     super::salvage::apply_stored_decision(&all_files, &node_config_for_rescue(config), log)?;
     rescue::carry_out(&all_files, &node_config_for_rescue(config), log)?;
