@@ -152,6 +152,25 @@ fn damage_in_the_original_leaves_its_commits_unknown_and_a_torn_end_does_not() {
 }
 
 #[test]
+fn a_copy_with_an_unwritten_file_replaces_nothing() {
+    let Some(hosts) = copied() else { return };
+    let files =
+        "promise packmaster.toml tls/cert.pem tls/key.pem tls/enrolment.json authority/ca.key";
+    for name in files.split(' ') {
+        let file = format!("large/shop.packmaster/{name}");
+        hosts.type_in(0, &format!("cp -p {file} saved; truncate -s 0 {file}"));
+        hosts.refuses(0, REPLACE, "is an incomplete copy");
+        hosts.type_in(0, &format!("truncate -r saved {file}"));
+        hosts.refuses(0, REPLACE, "is an incomplete copy");
+        hosts.type_in(0, &format!("mv saved {file}"));
+    }
+    hosts.type_in(0, "mv large/shop.packmaster/tls/cert.pem saved");
+    hosts.refuses(0, REPLACE, "is an incomplete copy");
+    hosts.type_in(0, "mv saved large/shop.packmaster/tls/cert.pem");
+    assert!(hosts.type_in(0, REPLACE).contains("can be deleted"));
+}
+
+#[test]
 fn a_copy_without_its_raft_log_replaces_nothing() {
     let Some(hosts) = copied() else { return };
     hosts.type_in(0, "rm large/shop.packmaster/raft-*");

@@ -23,7 +23,7 @@ use packmaster_server::security::Role;
 use packmaster_server::system::{follow_links, free_path_beside, parent, with_suffix};
 use rustix::io::Errno;
 
-use super::replace::{check, reason_to_keep};
+use super::replace::{check, reason_to_keep, refuse_unwritten_files};
 use super::shown;
 use crate::client::units::SystemdUnit;
 use crate::tools::setup::service;
@@ -40,6 +40,7 @@ pub(super) fn run(home: &EnrolmentDirectory, path: &Path, accepts_loss: bool) ->
         "{new} is inside of {old}: mount the new disk elsewhere, and copy again"
     );
     let original = find_original(&place, &mount_point)?;
+    refuse_unwritten_files(home)?;
     refuse_unless_copy(home, &original)?;
     let _copy_lock =
         copy::lock_without_writing(home).with_context(|| format!("stop the node in {new}"))?;

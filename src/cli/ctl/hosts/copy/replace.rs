@@ -31,8 +31,17 @@ use crate::tools::command_line_with_flag;
 use crate::tools::setup::service;
 
 /// A single node does not recover from the loss of these files. The Raft log and the data are read.
-const NEEDED_FILES: [&str; 5] =
-    [promise::NAME, identity::NAME, "packmaster.toml", "tls/ca.pem", "tls/key.pem"];
+const NEEDED_FILES: [&str; 7] = [
+    promise::NAME,
+    identity::NAME,
+    "packmaster.toml",
+    "tls/ca.pem",
+    "tls/cert.pem",
+    "tls/key.pem",
+    "tls/enrolment.json",
+];
+/// The original may have got these after the copy was made.
+const AUTHORITY_FILES: [&str; 3] = ["authority/ca.key", "authority/ca.pem", "authority/issued.pem"];
 
 /// An original that cannot start while this exists.
 pub(super) struct StoppedOriginal<'a> {
@@ -48,6 +57,7 @@ pub(super) fn run(
     deadline: Instant,
 ) -> Result<String> {
     let path = shown(home);
+    refuse_unwritten_files(home)?;
     let records = Records::read(home);
     ensure!(!records.is_new_database_ordered, "{path} is becoming a new database");
     let mut lines = match records.recorded_original() {
@@ -74,6 +84,20 @@ pub(super) fn run(
         !host::running_in(home).is_some_and(|node| is_copy(node.status))
     })?;
     Ok(lines.join("\n"))
+}
+
+/// A power failure soon after `cp` leaves files that are empty, or have only zeros.
+pub(super) fn refuse_unwritten_files(home: &EnrolmentDirectory) -> Result<()> {
+    for name in NEEDED_FILES.into_iter().chain(AUTHORITY_FILES) {
+        let bytes = std::fs::read(home.path().join(name));
+        ensure!(
+            !bytes.is_ok_and(|bytes| bytes.iter().all(|byte| *byte == 0)),
+            "{} is an incomplete copy: {name} is empty. Nothing is replaced. Copy the original again, into a new \
+             directory",
+            shown(home)
+        );
+    }
+    Ok(())
 }
 
 /// Returns the lines to print.
@@ -151,6 +175,14 @@ pub(super) fn check<'a>(
         let stop = unit.map(|unit| format!(" ({})", unit.systemctl_command_line("stop")));
         format!("the original in {from} must be stopped first{}", stop.unwrap_or_default())
     })?;
+    let is_lacking =
+        |name: &&str| original.path().join(name).exists() && !home.path().join(name).exists();
+    if let Some(name) = NEEDED_FILES.into_iter().find(is_lacking) {
+        bail!(
+            "{path} is an incomplete copy: it lacks {name}. Nothing is replaced. Copy {from} again, into a new \
+             directory"
+        );
+    }
     if !home.is_node() && home.has_metadata() {
         ensure!(
             process::find_pid_using(original).is_none(),
@@ -163,14 +195,6 @@ pub(super) fn check<'a>(
         "{path} is an incomplete copy: its Raft log is missing or damaged. Nothing is replaced. Copy {from} again, \
          into a new directory"
     );
-    let is_lacking =
-        |name: &&str| original.path().join(name).exists() && !home.path().join(name).exists();
-    if let Some(name) = NEEDED_FILES.into_iter().find(is_lacking) {
-        bail!(
-            "{path} is an incomplete copy: it lacks {name}. Nothing is replaced. Copy {from} again, into a new \
-             directory"
-        );
-    }
     let evidence = has_all_commits(home, original);
     let anyway = command_line_with_flag("--accept-loss");
     match &evidence {
