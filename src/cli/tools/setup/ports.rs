@@ -7,6 +7,7 @@ use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::enrolment::kind::{DirectoryKind, Standing};
 use packmaster_server::enrolment::markers::database_markers_in;
 use packmaster_server::system::{parent, quoted_path};
+use std::path::Path;
 
 use crate::client::{host, units};
 
@@ -65,7 +66,7 @@ pub(super) fn taken_beside(home: &EnrolmentDirectory) -> Result<Vec<u16>> {
 
 /// Refuses a database with the name and the port of a service, or an empty one with those of a database in a directory
 /// above it, as `serve` in a wrong directory would create it.
-pub(super) fn refuse_duplicate(new: &Config, home: &EnrolmentDirectory) -> Result<()> {
+pub(super) fn refuse_duplicate(new: &Config, home: &EnrolmentDirectory, file: &Path) -> Result<()> {
     let ports = |config: &Config| {
         let addresses = config.listen.durus.iter().map(ToString::to_string);
         Vec::from_iter(
@@ -76,7 +77,7 @@ pub(super) fn refuse_duplicate(new: &Config, home: &EnrolmentDirectory) -> Resul
         .path()
         .ancestors()
         .skip(1)
-        .filter(|_| new.import.is_none())
+        .filter(|_| new.import.is_none() && file.is_relative())
         .flat_map(database_markers_in);
     let marked = above.flat_map(|marker| EnrolmentDirectory::new(&marker.data));
     for other in units::installed()

@@ -286,7 +286,7 @@ fn check_may_create_database(args: &Args, file: &Path, home: &EnrolmentDirectory
         config.import.iter().try_for_each(|file| check_file_format(file))?;
     }
     check_service_conflicts(home, args.service)?;
-    ports::refuse_duplicate(&config, home)
+    ports::refuse_duplicate(&config, home, file)
 }
 
 /// Writes the node's certificate and configuration, after all checks of the options. Returns whether the node's next
