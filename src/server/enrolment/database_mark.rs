@@ -28,6 +28,7 @@ pub const LOST_DISK_ADVICE: &str = "If the directory is lost and the cluster has
     \"A lost disk\" in guides/trouble.md.";
 
 /// The markers of one data directory. They need not exist.
+#[derive(Clone)]
 pub struct DatabaseMark {
     data: PathBuf,
     file: Option<ImportedFileStamp>,

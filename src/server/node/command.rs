@@ -398,6 +398,7 @@ fn run_core(
         disk: recorded(prepared.disk.clone()),
         raft_log: Box::new(raft_log),
         pages,
+        on_members: place.follow_members(log),
         clock,
         observer,
         log: log.clone(),

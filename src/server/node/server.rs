@@ -97,10 +97,14 @@ pub(crate) struct NodeResources {
     pub disk: Arc<dyn Disk>,
     pub raft_log: Box<dyn RaftStore>,
     pub pages: Pages,
+    pub on_members: OnMembers,
     pub clock: Clock,
     pub observer: Observer,
     pub log: Logger,
 }
+
+/// Is told the number of members, on the core's thread.
+pub(crate) type OnMembers = Box<dyn FnMut(usize) + Send>;
 
 /// The input of a running node, for signals and tests.
 pub(crate) struct CoreInputChannel {
@@ -269,6 +273,7 @@ pub(crate) fn stop_on_stdin_eof(
 struct NodeActionDispatcher {
     config: Arc<Config>,
     address_book: AddressBook,
+    on_members: OnMembers,
     peer_links: Links,
     client_replies: ReplyBatcher,
     proxy_outbox: Outbox,
@@ -291,7 +296,8 @@ impl NodeActionDispatcher {
         stop: &ShutdownReceiver,
         tasks: &mut JoinSet<()>,
     ) -> Result<NodeActionDispatcher, ServeError> {
-        let NodeResources { config, limits, admission, me, guard, disk, log, .. } = parts;
+        let NodeResources { config, limits, admission, me, guard, disk, log, on_members, .. } =
+            parts;
         let NodeListeners { durus, peer_listener, http_port, ctl_socket } =
             runtime.block_on(bind_all(&config, &*disk, parts.passed, &admission, &log))?;
         let syncs = Default::default();
@@ -332,6 +338,7 @@ impl NodeActionDispatcher {
         Ok(NodeActionDispatcher {
             config,
             address_book: peer_port.book.clone(),
+            on_members,
             peer_links,
             client_replies: ReplyBatcher::new(port.clients.clone(), to_core.clone()),
             proxy_outbox: Outbox::new(peer_port.proxies.clone()),
@@ -397,6 +404,7 @@ impl ActionSink<NodeExitOutcome> for NodeActionDispatcher {
             Action::Connect { members, origin, last_node } => {
                 self.peer_links.set_origin(origin);
                 let moved = has_this_node_moved(&members, &self.config);
+                (self.on_members)(members.len());
                 self.address_book.update(members, &self.config);
                 self.peer_links.connect(&self.address_book);
                 // Only after the members are updated: otherwise a new member would conclude that it was removed.

@@ -177,6 +177,7 @@ impl Node {
         let (sender, events) = mpsc::channel();
         let log = Lines::default();
         let parts = NodeResources {
+            on_members: Box::new(drop),
             config: Arc::new(config.clone()),
             limits: LimitHitCounters::new(&config.limits, Logger::root(slog::Discard, slog::o!())),
             admission: Arc::new(IpAllowlistFilter::new(&config.listen.allow, log.logger())),

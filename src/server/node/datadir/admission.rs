@@ -15,6 +15,7 @@ use crate::runtime::process_info::IN_PLAYGROUND;
 use crate::system::{normalise_path, parent, quoted_path};
 
 /// The directory of a node that is about to start.
+#[derive(Clone)]
 pub(in crate::node) struct StartPlace {
     /// With the links through which it was named.
     pub home: EnrolmentDirectory,
@@ -80,9 +81,27 @@ impl StartPlace {
             return;
         }
         mount_mark::mark_present_disk(self.home.path(), self.configuration_by_hand.as_deref());
+        self.mark_database(|| copy::has_other_members(&self.home), log);
+    }
+
+    /// Corrects the markers when the node gets its first other member, or loses its last one.
+    pub fn follow_members(&self, log: &Logger) -> Box<dyn FnMut(usize) + Send> {
+        let (place, log, mut had_others) = (self.clone(), log.clone(), None);
+        Box::new(move |members| {
+            let has_others = members > 1;
+            if had_others.replace(has_others) == Some(!has_others) {
+                let (place, log) = (place.clone(), log.clone());
+                let mark = move || place.mark_database(|| has_others, &log);
+                // The next start does the same.
+                let _ = std::thread::Builder::new().spawn(mark);
+            }
+        })
+    }
+
+    fn mark_database(&self, has_other_members: impl FnOnce() -> bool, log: &Logger) {
         let Some(mark) = &self.database_mark else { return };
         // The configuration of a first node may still list it alone. Its members keep it from starting empty.
-        if self.configuration_by_hand.is_some() && copy::has_other_members(&self.home) {
+        if self.configuration_by_hand.is_some() && has_other_members() {
             mark.remove(|marker| marker.kind == MarkerKind::Created);
         } else if let Err(error) = mark.write() {
             info!(log, "only this directory shows that the node has a database"; "why" => %error);
