@@ -39,6 +39,7 @@ fn newer_generations_beside_an_old_copy_are_set_aside_and_the_advice_restores_th
     assert_eq!(hosts.type_in(0, &get("2972")), "early");
 
     // The node uses the same seqs and generations again.
+    hosts.type_in(0, "packmaster ctl accept-loss");
     for _ in 0..4 {
         hosts.type_in(0, &set("2972", "'other'"));
         hosts.type_in(0, PACK);

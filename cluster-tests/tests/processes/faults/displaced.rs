@@ -126,29 +126,24 @@ fn link_into(data: &Path, parent: &str) -> PathBuf {
 }
 
 #[test]
-fn a_link_that_leads_elsewhere_is_not_followed() {
-    for (target, words) in [("other", APPEARED), ("other/missing", NO_LONGER_LEADS)] {
-        let (mut cluster, data, own) = single_node(|data| link_into(data, "disk"));
-        let other = data.with_file_name("other");
-        cluster.stop(0);
-        copy(&own, &other);
-        fs::remove_file(&data).unwrap();
-        symlink(target, &data).unwrap();
-        let place = format!("Its own directory is at {}", own.display());
-        assert_exits_beside(&mut cluster, 0, &other, &[words, &place]);
-    }
-}
-
-#[test]
-fn no_directory_takes_the_place_of_a_removed_link() {
-    let (mut cluster, data, _) = single_node(|data| link_into(data, "disk"));
+fn a_node_stays_in_its_directory_when_its_link_is_switched_and_removed() {
+    let (mut cluster, data, own) = single_node(|data| link_into(data, "disk"));
+    let other = data.with_file_name("other");
+    cluster.stop(0);
+    copy(&own, &other);
+    let before = snapshot(&other);
     fs::remove_file(&data).unwrap();
-    cluster.wait_for("the node's verdict", |cluster| {
-        assert!(!data.exists(), "the node has created a second directory");
-        cluster.nodes[0].log_text().find(NO_LONGER_LEADS)
-    });
-    assert_eq!(cluster.wait_ended(0).code(), Some(1));
-    assert!(!data.exists());
+    symlink("other", &data).unwrap();
+    cluster.cont(0);
+    store_order(&cluster, 0).store(0, b"second");
+    fs::remove_file(&data).unwrap();
+    store_order(&cluster, 0).store(0, b"third");
+    assert!(cluster.terminate(0).success());
+    assert!(!data.exists(), "the node has created a second directory");
+    assert_unchanged(&other, &before);
+    symlink(&own, &data).unwrap();
+    cluster.launch(0);
+    assert_serves(&cluster, 0, b"third");
 }
 
 #[test]

@@ -56,8 +56,8 @@ fn refused_start(cluster: &mut Cluster) -> String {
     cluster.launch(0);
     assert_eq!(cluster.wait_ended(0).code(), Some(1));
     let log = cluster.nodes[0].log_text().split_off(before);
-    assert!(log.contains("Mount the disk"), "{log}");
-    let (_, command) = log.split_once("on purpose: ").expect("the other way on");
+    assert!(log.contains("mount its disk"), "{log}");
+    let (_, command) = log.split_once("all commits of that database: ").expect("the other way on");
     command.lines().next().expect("a command").to_owned()
 }
 
@@ -73,10 +73,6 @@ fn the_start_is_refused_until_the_disk_is_back_or_the_import_is_meant() {
     assert!(!start(&mut cluster).contains("imported"));
     assert_eq!(count(&cluster), 3);
 
-    let other = Builder::default().nodes(1).import(&file).start();
-    assert_eq!(count(&other), 2, "another directory can begin with the same file");
-    other.finish();
-
     cluster.terminate(0);
     fs::rename(&data, &away).unwrap();
     // An empty mount point.
@@ -85,7 +81,7 @@ fn the_start_is_refused_until_the_disk_is_back_or_the_import_is_meant() {
     cluster.type_line(&again).done();
     start(&mut cluster);
     assert_eq!(count(&cluster), 2);
-    assert_eq!((fs::read(&file).unwrap(), marks(&file).len()), (original, 2));
+    assert_eq!((fs::read(&file).unwrap(), marks(&file).len()), (original, 1));
     cluster.finish();
 }
 
@@ -102,27 +98,14 @@ fn a_directory_without_a_mark_gets_one() {
 }
 
 #[test]
-fn log_and_status_warn_of_an_import_that_may_be_a_mistake() {
+fn a_file_that_has_changed_is_not_imported_again() {
     let (mut cluster, file, _dir) = migrated();
-    let imports_with_a_warning = |cluster: &mut Cluster, why: &str| {
-        fs::remove_dir_all(&cluster.nodes[0].data).unwrap();
-        let summary = start(cluster);
-        assert!(summary.contains("OLD data") && summary.contains(why), "{summary}");
-        let log = cluster.nodes[0].log_text();
-        assert!(log.lines().any(|line| line.contains("WARN") && line.contains(why)), "{log}");
-    };
-    // The next backup is restored under the same name.
+    // A backup is restored under the same name.
     fs::copy(cluster.nodes[0].file(), &file).unwrap();
-    imports_with_a_warning(&mut cluster, "has changed since");
+    fs::remove_dir_all(&cluster.nodes[0].data).unwrap();
+    let again = refused_start(&mut cluster);
+    cluster.type_line(&again).done();
+    start(&mut cluster);
     assert_eq!(count(&cluster), 3);
-    cluster.terminate(0);
-
-    // Permissions would not keep root from writing a mark.
-    let mark = &marks(&file)[0];
-    fs::remove_file(mark).unwrap();
-    fs::create_dir(format!("{}.new", mark.display())).unwrap();
-    let suffix = mark.extension().unwrap().display();
-    fs::create_dir(format!("{}.{suffix}.new", cluster.nodes[0].data.display())).unwrap();
-    imports_with_a_warning(&mut cluster, "no marker file can be created");
     cluster.finish();
 }
