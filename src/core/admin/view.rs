@@ -381,9 +381,12 @@ impl ClusterView {
         space.refuses_commits.then_some(space.refused_bytes)
     }
 
-    /// The single node that takes no commits because it once had more, and its record of that.
+    /// The single node that takes no commits because it once had more, and its record of that. A member on a copy from
+    /// before its cluster grew says the same of itself, but the other members have the commits.
     pub(super) fn missing_commits(&self) -> Option<(&Member, &LostEnd)> {
-        let (member, beat) = self.fresh_beats().find(|(_, beat)| beat.lacks_commits)?;
+        let is_single = self.state.members().count() == 1;
+        let (member, beat) =
+            self.fresh_beats().find(|(_, beat)| beat.lacks_commits && is_single)?;
         Some((member, beat.report().files.as_ref()?.lost_end.as_ref()?))
     }
 

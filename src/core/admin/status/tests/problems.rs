@@ -195,6 +195,16 @@ fn missing_commits_make_a_node_unavailable_and_the_restore_is_advised_before_the
 }
 
 #[test]
+fn a_member_that_takes_itself_for_a_single_node_with_missing_commits_stops_no_cluster() {
+    let mut view = cluster(3);
+    let lost_end = Some(LostEnd { evidence: vec![Default::default()], ..Default::default() });
+    report(&mut view, 3).files = Some(FilesReport { lost_end, ..Default::default() });
+    edit(&mut view, 3).lacks_commits = true;
+    assert!(!codes(&view).iter().any(|code| code == "commits_missing"));
+    assert_ne!(status(&view).verdict, Verdict::Unavailable);
+}
+
+#[test]
 fn a_verdict_that_is_not_healthy_has_a_problem_that_explains_it() {
     let causes: [(&str, u8, Damage); 8] = [
         ("unavailable", 2, |view| view.sketch().fencing = Some(FenceCommand::default())),
