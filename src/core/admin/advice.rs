@@ -166,7 +166,10 @@ pub fn advice(view: &ClusterView, status: &Status) -> Vec<Advice> {
         nodes.filter_map(|(member, node)| most_urgent_node_advice(view, member, node)).collect();
     // A node that comes back may make these needless, or safer.
     all_advice.sort_by_key(|advice| {
-        matches!(advice, Advice::ReplaceDisk { .. } | Advice::PutDirectoryBack { .. })
+        matches!(
+            advice,
+            Advice::ReplaceDisk { .. } | Advice::PutDirectoryBack { .. } | Advice::ReadLog { .. }
+        )
     });
     damage::add_damage_advice(view, &mut all_advice);
     let may_continue = view.raft_leader.is_some() && !view.is_master_stalled();
