@@ -110,7 +110,8 @@ class Site:
 
     def start_first(self, command):
         if self.is_service:
-            must(self.host, f'echo {KEY}=secret >/etc/packmaster/packmaster.env; {command} --service')
+            must(self.host, f'mkdir -p /etc/packmaster; echo {KEY}=secret >/etc/packmaster/packmaster.env')
+            must(self.host, f'{command} --service')
         else:
             assert 'exit status' not in (printed := start(self.host, f'{command} --data {self.old}')), printed
 
@@ -186,7 +187,8 @@ def add_archive_and_proxy(lan, host):
     shutil.rmtree(lan.home / 'shared/shop', ignore_errors=True)
     must(host, 'install -d -m 777 /mnt/archive/shop; packmaster ctl config set archive.every 1s')
     must(host, 'packmaster ctl config set archive.url /mnt/archive/shop')
-    must(lan.hosts['app'], f'echo {KEY}=secret >/etc/packmaster/packmaster-proxy.env; {invite(host, "--proxy")} --service')
+    must(lan.hosts['app'], f'mkdir -p /etc/packmaster; echo {KEY}=secret >/etc/packmaster/packmaster-proxy.env')
+    must(lan.hosts['app'], f'{invite(host, "--proxy")} --service')
 
 
 def rows(kind):
