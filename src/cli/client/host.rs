@@ -19,10 +19,9 @@ use packmaster_server::enrolment::copy;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::enrolment::kind::{DirectoryKind, End, Replacement};
 use packmaster_server::enrolment::markers::original_behind_link;
-use packmaster_server::enrolment::records::Records;
+use packmaster_server::enrolment::records::{Records, end_beside};
 use packmaster_server::runtime::systemd::StatusKind::{self, CannotStart, Running};
-use packmaster_server::system::is_same_file;
-use packmaster_server::system::quoted_path;
+use packmaster_server::system::{is_same_file, quoted_path};
 
 pub(crate) use self::certain::{addresses_without_guess, is_guessed, refuse_other_database_here};
 use self::choice::Choice::{DefaultPorts, Found, Nothing, Several};
@@ -190,7 +189,12 @@ pub(crate) fn describe(entry: &Entry) -> String {
             DirectoryKind::Ended(
                 end @ End::Replaced(Replacement { is_mounted_on_path: true, .. }),
             ) => end.notice(&former),
-            _ => copy::displaced_notice(home, &former),
+            _ => match end_beside(&former, home) {
+                Some(ref end @ End::Replaced(ref by)) if !by.copy.is_same(home) => {
+                    format!("{path} is an older copy: {}", end.notice(&former))
+                }
+                _ => copy::displaced_notice(home, &former),
+            },
         };
     }
     if let Some(original) = copy::original_of_running(home) {

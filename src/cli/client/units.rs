@@ -12,8 +12,7 @@ use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::enrolment::kind::DirectoryKind;
 use packmaster_server::enrolment::records::Records;
 use packmaster_server::sudo;
-use packmaster_server::system::quoted_path;
-use packmaster_server::system::{Account, follow_links, user_name};
+use packmaster_server::system::{Account, follow_links, quoted_path, user_name};
 use rustix::process::geteuid;
 
 use super::process;

@@ -8,8 +8,7 @@ use std::path::{Path, PathBuf};
 use super::markers::{self, Marker, MarkerKind, NoPlaceForMarker};
 use crate::config::HostSystemFiles;
 use crate::disk::durable;
-use crate::system::quoted_path;
-use crate::system::{follow_links, parent};
+use crate::system::{follow_links, parent, quoted_path};
 
 const MARKER_TEXT: &str = "A node has its data directory on the disk of this mount point, and no node starts \
     without that disk while this file exists.\n";
@@ -25,7 +24,7 @@ pub struct MissingDisk {
 
 impl MissingDisk {
     pub fn notice(&self, data: &Path) -> String {
-        let [data, point] = [data, &self.mount_point].map(|path| quoted_path(path));
+        let [data, point] = [data, &self.mount_point].map(quoted_path);
         match &self.marker {
             None => format!(
                 "{data} is on {point}, which is in /etc/fstab but not mounted: mount {point}"

@@ -5,8 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::system::quoted_path;
-use crate::system::{parent, with_suffix};
+use crate::system::{parent, quoted_path, with_suffix};
 
 /// `offset` is where the transactions of stock Durus begin.
 pub fn advice(file: &Path, offset: u64) -> String {
@@ -14,7 +13,7 @@ pub fn advice(file: &Path, offset: u64) -> String {
     let directory = directory.canonicalize().unwrap_or_else(|_| directory.to_owned());
     let len = file.metadata().map_or(0, |file| file.len());
     let copy = unused_name_of_copy(&directory, len);
-    let [file, copy] = [file, &copy].map(|path| quoted_path(path));
+    let [file, copy] = [file, &copy].map(quoted_path);
     // If the line is repeated after the node has committed again, `cmp` keeps it from cutting those commits off.
     format!(
         "stock Durus has appended to {file}, which is the data file of a node. The cluster does not have these \
