@@ -1,6 +1,7 @@
 """A cluster of three real nodes, and a relay that cuts a connection after an exact number of bytes."""
 
 import contextlib
+import logging
 import os
 import select
 import shutil
@@ -8,9 +9,11 @@ import signal
 import socket
 import ssl
 import subprocess
+import sys
 import tempfile
 import threading
 import time
+import unittest
 from pathlib import Path
 
 HOST = "127.0.0.1"
@@ -105,6 +108,19 @@ class Cluster:
         if with_certificate:
             context.load_cert_chain(files / "cert.pem", files / "key.pem")
         return context
+
+
+def run_tests(cluster: Cluster) -> None:
+    """Runs the tests of the main module, and ends the cluster. Its directory stays if a test fails."""
+    logging.getLogger("packmaster").setLevel(logging.ERROR)
+    try:
+        passed = unittest.main(exit=False, verbosity=2, warnings="ignore").result.wasSuccessful()
+    finally:
+        for node in range(3):
+            cluster.kill(node)
+    if not passed:
+        sys.exit(f"the logs of the nodes are in {cluster.dir}")
+    shutil.rmtree(cluster.dir)
 
 
 def slow_relay(target: "tuple[str, int]", bytes_per_s: float) -> "tuple[str, int]":

@@ -46,11 +46,12 @@ def main(scratch):
         if python:
             pip(python, "install", "--target", scratch / name, wheel, *([] if options.all_pythons else ["--no-deps"]))
             cluster = {"PACKMASTER_BIN": options.binary, "FIRST_PORT": options.first_port}
-            pip(python, "install", "--prefer-binary", "--target", scratch / f"pytest-{name}", "pytest", "gevent")
+            pip(python, "install", "--prefer-binary", "--target", scratch / f"pytest-{name}", "pytest", "gevent", "gunicorn")
             paths = f"{scratch / name}:{scratch}/pytest-{name}"
             for tests in ["argument_tests.py", "tests.py", "read_ahead_tests.py", "turn_tests.py"]:
                 run(python, "-B", HERE / tests, PYTHONPATH=scratch / name, **cluster)
-            run(python, "-B", HERE / "interrupt_tests.py", PYTHONPATH=paths, **cluster)
+            for tests in ["interrupt_tests.py", "fork_tests.py"]:
+                run(python, "-B", HERE / tests, PYTHONPATH=paths, **cluster)
             run(python, "-B", "-m", "pytest", "-q", "-p", "no:cacheprovider", HERE / "test_plugin.py", PYTHONPATH=paths, **cluster)
     print(json.dumps({name: "passed" if python else "skipped: no Python that can run Durus" for name, python in pythons.items()}))
 

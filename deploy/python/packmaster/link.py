@@ -7,7 +7,6 @@ A failure of the node or the network is a `LinkError`. Any other exception is th
 from __future__ import annotations
 
 import contextlib
-import os
 import socket
 import ssl
 import threading
@@ -15,11 +14,13 @@ import time
 from collections.abc import Callable
 from encodings import idna
 from io import BytesIO
+from os import getpid
 from typing import Any, TypeVar
 
 from durus.serialize import split_oids
 from durus.storage_server import SocketAddress
 
+from . import process
 from .addresses import Endpoint
 from .read_ahead import ReadAhead
 from .socket_errors import is_socket_error
@@ -37,12 +38,11 @@ _LIMIT_MARKER = b"\x7f\xff\xff\xfe"
 _THREAD_MARKER = b"\x7f\xff\xff\xfc"
 # Precedes an answer any number of times, while the request waits for the turn of another client, or its data moves.
 _WAITING = b"W"
-# Other hosts have the same thread ids.
-_THREAD_OFFSET = int.from_bytes(os.urandom(4), "big")
 
 
 def _thread_marker_load(thread: int) -> bytes:
-    return b"L" + _THREAD_MARKER + ((_THREAD_OFFSET + thread) % 2**32).to_bytes(4, "big")
+    # Other hosts have the same thread ids, and forked processes the same addresses of objects.
+    return b"L" + _THREAD_MARKER + ((process.random_number() + thread) % 2**32).to_bytes(4, "big")
 
 
 class LinkError(Exception):
@@ -53,7 +53,10 @@ class Link:
     """The socket, and what is valid only as long as it lasts.
 
     When it ends, the cluster gives its unused oids to other clients, and nobody reports changes of its fetched records.
+    Only the process that has opened it can send or receive.
     """
+
+    owner_pid: int | None
 
     def __init__(self, address: Endpoint, tls: ssl.SSLContext | None, timeout: float | None, ahead: ReadAhead) -> None:
         #: False from before a command until its answer has had all its effects. The storage sets it.
@@ -66,6 +69,7 @@ class Link:
         self._thread: int | None = None
         self._knows_threads = True
         self.socket: Any = None
+        process.own(self)
         try:
             self._connect(address, tls)
             self.send(b"V" + _VERSION)
@@ -80,10 +84,18 @@ class Link:
             self.close()
             raise
 
+    @property
+    def is_inherited(self) -> bool:
+        return self.owner_pid != getpid()
+
     def close(self) -> None:
+        """Sends nothing, not even the end of TLS. So the socket stays usable in any other process that has it."""
         if self.socket is not None:
-            with contextlib.suppress(LinkError):
-                self._call(type(self.socket).close, self.socket)
+            try:
+                self.socket.close()
+            except OSError as error:
+                if not is_socket_error(error, 0, self._timeout):
+                    raise
 
     def send(self, data: bytes) -> None:
         # With `sendall`, the timeout would limit the whole transfer instead of the silence.
@@ -256,6 +268,8 @@ class Link:
 
     def _call(self, function: Callable[[Any], _Result], argument: object) -> _Result:
         """Makes a socket call, and turns its failure into a `LinkError`."""
+        if self.owner_pid != getpid():
+            raise LinkError("the link belongs to another process")
         start = time.monotonic()
         try:
             return function(argument)

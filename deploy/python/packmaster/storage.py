@@ -2,7 +2,7 @@
 
 A transaction never spans two sockets. When the socket is lost, every load and commit fails until the `Connection` ends the
 transaction. Only then does the storage connect again. The new node does not know which changes and packs the client has
-missed, so the storage reports every cached object as changed.
+missed, so the storage reports every cached object as changed. In a forked child, the parent's socket counts as lost.
 
 An object that the application still holds may be gone by then, and its oid may belong to another one: after a pack, or if the
 cluster was put back from snapshots. Where that shows, the object is retired: it conflicts for ever, and is never stored.
@@ -85,7 +85,7 @@ class Unavailable(DurusError, ConnectionError):
 
 
 class ClientStorage(Storage):
-    """A storage for one `Connection`, in one process and one thread at a time.
+    """A storage for one `Connection`, in one thread at a time. A forked child continues on a link of its own.
 
     addresses: a list of "HOST:PORT", (host, port), "/path" or "@name", which are tried in this order; or one of them.
     address, host, port: instead of that, as for the class of Durus, also in its order: host, port, address.
@@ -133,7 +133,7 @@ class ClientStorage(Storage):
     @property
     def address(self) -> Endpoint | None:
         """The address of the present node, or None."""
-        return self._addresses[0] if self._link else None
+        return self._addresses[0] if self._link and not self._link.is_inherited else None
 
     def load(self, oid: bytes) -> bytes:
         # The same as `_exchange`, without the cost of its calls in every load.
@@ -238,7 +238,8 @@ class ClientStorage(Storage):
             try:
                 return link.load_with(oid, siblings)
             except LinkError:
-                self._credit.on_link_lost()
+                if not link.is_inherited:
+                    self._credit.on_link_lost()
                 raise
         status, record = link.load(oid)
         if record is not None:
@@ -346,6 +347,10 @@ class ClientStorage(Storage):
     def _end_link(self, link: Link | None, error: BaseException | None) -> None:
         if link is None or link is not self._link:
             return
+        if link.is_inherited:
+            self._link, self._loss = None, "the transaction began before fork(), and its link belongs to the parent"
+            link.close()
+            return
         if isinstance(error, LinkError):
             loss = f"lost the node at {self.address}: {error}"
         else:
@@ -420,6 +425,8 @@ def _sync_within_transaction(link: Link) -> list[bytes]:
 
 
 def _new_oid(link: Link) -> bytes:
+    if link.is_inherited:
+        raise LinkError("the oids belong to another process")
     if not link.unused_oids:
         link.send(b"M" + bytes([_OIDS_PER_REQUEST]))
         link.unused_oids = split_oids(link.read(8 * _OIDS_PER_REQUEST))[::-1]
