@@ -25,7 +25,7 @@ RETRY_FOR_S = 30
 SILENCE_MAX_S = 70
 
 log = logging.getLogger('shop')
-# The pool. A Connection and its objects belong to one thread. Each connects at its first request, and so after the fork.
+# The pool. A Connection and its objects belong to one thread. Each connects at its first request.
 thread = threading.local()
 
 
@@ -53,8 +53,9 @@ def transact(work):
     pause_s = 0.005
     while time.monotonic() < deadline:
         try:
-            if getattr(thread, 'connection', None) is None:
-                thread.connection = connect()
+            # With `gunicorn --preload`, a worker inherits the connection of any code that ran at the import.
+            if getattr(thread, 'connection', None) is None or thread.pid != os.getpid():
+                thread.connection, thread.pid = connect(), os.getpid()
             # Begins a transaction. Without it, this thread would see the state of its previous request.
             thread.connection.abort()
             result = work(thread.connection.get_root())
