@@ -11,7 +11,9 @@ import os
 import random
 import threading
 import time
+import weakref
 
+import durus.connection
 from durus.btree import BTree
 from durus.client_storage import ClientStorage
 from durus.connection import Connection
@@ -23,6 +25,9 @@ RETRY_FOR_S = 30
 # Stock Durus would wait forever for a host that has vanished. Above limits.wait_max (60 s), after which a node or proxy
 # gives up by itself.
 SILENCE_MAX_S = 70
+
+# With its own class, Durus 4.3 can lose an update after a retry.
+durus.connection.ObjectDictionary = weakref.WeakValueDictionary
 
 log = logging.getLogger('shop')
 # The pool. A Connection and its objects belong to one thread. Each connects at its first request.

@@ -32,7 +32,8 @@ def wait_for(condition):
 
 
 class Cluster:
-    def __init__(self):
+    def __init__(self, settings: str = ""):
+        self.settings = settings
         self.dir = Path(tempfile.mkdtemp(prefix="packmaster-helper-"))
         self.plain, self.tls, self.peer, self.http = (
             [(HOST, FIRST_PORT + 3 * kind + i) for i in range(3)] for kind in range(4)
@@ -63,6 +64,7 @@ class Cluster:
             listen.durus = ['{HOST}:{self.plain[i][1]}', '{self.dir}/n{i}.sock', '@{self.dir.name}-{i}']
             listener = [{{address = '{HOST}:{self.tls[i][1]}', tls = {{{files}}}}}]
             timing.busy_poll_us = 0
+            {self.settings}
         """)
         with open(self.dir / f"n{i}.log", "a") as log:
             # The node ends with this process, however that ends.

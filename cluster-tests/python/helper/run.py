@@ -48,7 +48,7 @@ def main(scratch):
             cluster = {"PACKMASTER_BIN": options.binary, "FIRST_PORT": options.first_port}
             pip(python, "install", "--prefer-binary", "--target", scratch / f"pytest-{name}", "pytest", "gevent", "gunicorn")
             paths = f"{scratch / name}:{scratch}/pytest-{name}"
-            for tests in ["argument_tests.py", "tests.py", "read_ahead_tests.py", "turn_tests.py"]:
+            for tests in ["argument_tests.py", "tests.py", "read_ahead_tests.py", "turn_tests.py", "retry_tests.py"]:
                 run(python, "-B", HERE / tests, PYTHONPATH=scratch / name, **cluster)
             for tests in ["interrupt_tests.py", "fork_tests.py"]:
                 run(python, "-B", HERE / tests, PYTHONPATH=paths, **cluster)

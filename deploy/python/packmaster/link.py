@@ -17,11 +17,13 @@ from io import BytesIO
 from os import getpid
 from typing import Any, TypeVar
 
+from durus.persistent import PersistentObject
 from durus.serialize import split_oids
 from durus.storage_server import SocketAddress
 
 from . import process
 from .addresses import Endpoint
+from .oid_pool import OidPool
 from .read_ahead import ReadAhead
 from .socket_errors import is_socket_error
 
@@ -31,6 +33,7 @@ Answer = tuple[bytes, "bytes | None"]
 
 _VERSION = (1).to_bytes(4, "big")
 _CHUNK_BYTES_MAX = 1 << 16
+_OIDS_PER_REQUEST = 32
 # With a number of bytes (4, big-endian), this is the last oid of a bulk load whose oids after the first are optional.
 _LIMIT_MARKER = b"\x7f\xff\xff\xfe"
 # With a number for the thread (4 bytes), the load of this oid asks for `_WAITING`. The node then also knows that clients
@@ -61,7 +64,7 @@ class Link:
     def __init__(self, address: Endpoint, tls: ssl.SSLContext | None, timeout: float | None, ahead: ReadAhead) -> None:
         #: False from before a command until its answer has had all its effects. The storage sets it.
         self.is_idle = True
-        self.unused_oids: list[bytes] = []
+        self.oids = OidPool()
         self.ahead = ahead
         self._timeout = timeout
         self._received = BytesIO()
@@ -141,6 +144,14 @@ class Link:
         changed: list[bytes] = split_oids(self._read_long(8 * int.from_bytes(count, "big")))
         self.ahead.discard(changed)
         return changed
+
+    def new_oid(self, instance: PersistentObject | None) -> bytes:
+        if self.owner_pid != getpid():
+            raise LinkError("the oids belong to another process")
+        while (oid := self.oids.take(instance)) is None:
+            self.send(b"M" + bytes([_OIDS_PER_REQUEST]))
+            self.oids.add(split_oids(self.read(8 * _OIDS_PER_REQUEST)))
+        return oid
 
     def load(self, oid: bytes) -> Answer:
         self.send(b"L" + oid)

@@ -30,21 +30,21 @@ import time
 import weakref
 from collections.abc import Callable, Iterable, Iterator
 
-from durus.connection import Connection
+from durus.connection import ROOT_OID, Connection
 from durus.error import ConflictError, DurusError, DurusKeyError, ReadConflictError, WriteConflictError
 from durus.persistent import PersistentObject
-from durus.serialize import ObjectWriter, split_oids, unpack_record
+from durus.serialize import ObjectWriter, unpack_record
 from durus.storage import Storage
 from durus.utils import int4_to_str, int8_to_str, loads
 
 from .addresses import Address, Addresses, Endpoint, endpoints
 from .arguments import checks_types, is_address, is_port
+from .cached_objects import CachedObjects
 from .connection_state import RETIRED_OID, caller, invalidate, retire, take_back
 from .link import Answer, Link, LinkError
 from .outcome import Outcome, note_unknown_outcome
 from .read_ahead import Credit, ReadAhead
 
-_OIDS_PER_REQUEST = 32
 _OID_MAX = 2**64 - 1
 _RETRY_PAUSE_S = 0.1
 # How often the data of one commit is sent at most. After a refusal the node reserves the next try, so two nearly always do.
@@ -122,7 +122,6 @@ class ClientStorage(Storage):
         self._loss = None  # Why the last link ended.
         self._outcome = Outcome.NOT_STORED  # Of the last commit, until the next one or the end of a transaction.
         self._records = None  # By oid, between `begin` and `end`.
-        self._new_oids = []  # Given out since `begin`.
         self._new_objects = []  # (connection, object, oid), until the object is stored or taken back.
         self._held = {}  # By oid: weak references to objects of earlier links that were not loaded since.
         self._link = self._connect()
@@ -136,6 +135,9 @@ class ClientStorage(Storage):
         return self._addresses[0] if self._link and not self._link.is_inherited else None
 
     def load(self, oid: bytes) -> bytes:
+        if oid == ROOT_OID and (connection := caller(Connection.get_stored_pickle).get("self")) is not None:
+            if not isinstance(connection.cache.objects, CachedObjects):
+                connection.cache.objects = CachedObjects(connection.cache.objects)
         # The same as `_exchange`, without the cost of its calls in every load.
         link = self._link
         if link is None or not link.is_idle:
@@ -185,17 +187,17 @@ class ClientStorage(Storage):
         return []
 
     def new_oid(self) -> bytes:
+        call = caller(ObjectWriter._persistent_id) if self._records is not None else {}
         try:
-            oid = self._exchange(_new_oid)
+            oid = self._exchange(Link.new_oid, call.get("obj"))
         except ConnectionLost:
             if self._records is None:
                 raise
             # `Connection` takes oids back from new objects only if `end` raises the conflict. This placeholder lets the
             # commit get there. It is never sent.
-            oid = int8_to_str(_OID_MAX - len(self._new_oids))
+            oid = int8_to_str(_OID_MAX - len(self._new_objects))
         self._check_held(oid, b"K", None)
-        self._new_oids.append(oid)
-        if self._records is not None and (call := caller(ObjectWriter._persistent_id)):
+        if call:
             self._new_objects.append((call["self"].connection, call["obj"], oid))
         return oid
 
@@ -203,7 +205,7 @@ class ClientStorage(Storage):
         self._take_back()
         if self._outcome is Outcome.STORED:
             self._outcome = Outcome.NOT_STORED
-        self._records, self._new_oids = {}, []
+        self._records = {}
 
     def store(self, oid: bytes, record: bytes) -> None:
         self._records[oid] = record
@@ -258,10 +260,9 @@ class ClientStorage(Storage):
         return held if is_gone else None
 
     def _end(self, handle_invalidations):
-        records, new_oids = self._records, self._new_oids
-        self._records, self._new_oids = None, []
+        records, self._records = self._records, None
         try:
-            conflict = self._exchange(self._commit, records, new_oids, handle_invalidations)
+            conflict = self._exchange(self._commit, records, handle_invalidations)
             if conflict:
                 raise conflict
             self._outcome, self._new_objects = Outcome.STORED, []
@@ -271,21 +272,19 @@ class ClientStorage(Storage):
             self._take_back()
             raise
 
-    def _commit(self, link, records, new_oids, handle_invalidations):
+    def _commit(self, link, records, handle_invalidations):
         """Returns None if the records are stored, or else the conflict."""
         if conflict := self._check_unloaded(link, records):
-            link.unused_oids.extend(reversed(new_oids))
             return conflict
         data = b"".join(part for oid, record in records.items() for part in (int4_to_str(8 + len(record)), oid, record))
-        for refusals in range(_SENDS_MAX):
+        for _ in range(_SENDS_MAX):
             # A client is not told of its own changes.
             link.ahead.discard(records)
             conflict = _conflict(link.ask_changes(b"C"), handle_invalidations)
             is_refused = self._send_data(link, b"" if conflict else data)
-            # The node itself gives out the oids of a refused commit again.
-            if conflict and not refusals:
-                link.unused_oids.extend(reversed(new_oids))
             if not is_refused:
+                if not conflict:
+                    link.oids.on_stored(records)
                 return conflict
             if not handle_invalidations:
                 break
@@ -322,6 +321,8 @@ class ClientStorage(Storage):
         """Makes the new objects of a commit that has failed new again. Other clients may get their oids."""
         for connection, instance, oid in self._new_objects:
             take_back(connection, instance, oid)
+            if self._link is not None and self._outcome is Outcome.NOT_STORED:
+                self._link.oids.give_back(instance, oid)
         self._new_objects = []
 
     def _exchange(self, command, *arguments):
@@ -422,15 +423,6 @@ def _sync_within_transaction(link: Link) -> list[bytes]:
     if changed and (connection := caller(Connection.get_stored_pickle).get("self")) is not None:
         invalidate(connection, changed)
     return changed
-
-
-def _new_oid(link: Link) -> bytes:
-    if link.is_inherited:
-        raise LinkError("the oids belong to another process")
-    if not link.unused_oids:
-        link.send(b"M" + bytes([_OIDS_PER_REQUEST]))
-        link.unused_oids = split_oids(link.read(8 * _OIDS_PER_REQUEST))[::-1]
-    return link.unused_oids.pop()
 
 
 def _refusal(link: Link) -> WriteConflictError:
