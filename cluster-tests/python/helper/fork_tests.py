@@ -88,6 +88,13 @@ class AnyFork(Base):
             self.assertIs(client.storage._link, own)
             self.assert_added(6 * count)
 
+    def test_connection_is_created_after_the_fork(self):
+        storage = ClientStorage(cluster.plain)
+        self.addCleanup(storage.close)
+        self.in_child(lambda: transact(Connection(storage), add))
+        transact(Connection(storage), add)
+        self.assert_added(2)
+
     def test_child_that_does_not_abort_gets_an_error(self):
         client = self.connect(read_ahead=0)
         transact(client, add)

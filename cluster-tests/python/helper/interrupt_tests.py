@@ -23,7 +23,7 @@ import durus
 import packmaster
 from durus.client_storage import ClientStorage as StockStorage
 from durus.connection import Connection
-from durus.error import ConflictError, WriteConflictError
+from durus.error import ConflictError, ReadConflictError, WriteConflictError
 from durus.persistent import Persistent
 from durus.persistent_list import PersistentList
 from fixtures import HOST, LIMIT_S, Cluster, wait_for
@@ -34,7 +34,7 @@ CALLED = (os.path.dirname(durus.__file__), os.path.dirname(encodings.__file__), 
 ERRORS = [TimeoutError, lambda: OSError(errno.ECONNRESET, "of the application"), KeyboardInterrupt]
 # Python calls these when it frees an object or an open socket, and ignores their exceptions.
 FINALIZERS = ("callback", "__repr__")
-STATE_FILES = ("storage.py", "connection_state.py", "retry.py")
+STATE_FILES = ("storage.py", "connection_state.py", "kept_objects.py", "retry.py")
 NO_ERROR = type(None)
 
 
@@ -217,6 +217,17 @@ class EveryLine(Base):
                 self.stale(client)
                 client.storage._link.socket.shutdown(socket.SHUT_RDWR)
                 self.interrupt(client.abort)
+
+    def test_objects_are_retired_wherever_the_interrupt_arrives(self) -> None:
+        for end, otherwise in [(Connection.abort, NO_ERROR), (Connection.commit, ConflictError)]:
+            for client in self.sweep(f"retire in {end.__name__}"):
+                cell, kept = self.stale(client)[0], client.storage._kept
+                client.root["counter"].value += 1
+                # The node knows no such generation, so it cannot tell which oids have stayed.
+                kept._position = client.storage._link.position = b"\x7f" * 32
+                self.interrupt(lambda end=end, client=client: end(client), otherwise)
+                client.abort()
+                self.assertRaises(ReadConflictError, getattr, cell, "value")
 
     def check_commit(self, client: Connection, otherwise: type = NO_ERROR) -> None:
         counter, new = client.root["counter"], Cell(Cell("new"))

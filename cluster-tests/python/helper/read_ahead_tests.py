@@ -27,7 +27,7 @@ from durus.persistent import ComputedAttribute, Persistent
 from durus.persistent_dict import PersistentDict
 from durus.persistent_list import PersistentList
 from durus.utils import int8_to_str
-from fixtures import FIRST_PORT, HOST, Relay, wait_for
+from fixtures import FIRST_PORT, HOST, Relay
 from packmaster import ClientStorage, CommitOutcomeUnknown, ConnectionLost
 from packmaster.testing import Cluster
 
@@ -306,26 +306,13 @@ class AnyCluster(AnyServer):
                 relay.close()
                 self.assertEqual(self.stored(0), 0)
 
-    def test_pack_removes_fetched_objects_and_their_oids_are_used_again(self) -> None:
-        self.store(last=[Cell("keeps the holes below the highest oid") for _ in range(200)])
+    def test_pack_removes_fetched_objects(self) -> None:
         client, _, cells = self.warm()
-        old = {cell._p_oid for cell in cells[2:]}
         self.store(cells=None)
         cluster.pack()
         self.other.abort()
         client.abort()
-        self.assertRaises(ReadConflictError, lambda: cells[5].value)
-        client.abort()
-
-        def reuses() -> bool:
-            client.root["new"] = made = [Cell("new") for _ in range(200)]
-            client.commit()
-            return any(cell._p_oid in old for cell in made)
-
-        wait_for(reuses)
-        for cell in client.root["new"]:
-            cell._p_set_status_ghost()
-            self.assertEqual(cell.value, "new")
+        self.assertRaisesRegex(ReadConflictError, "start again from the root", lambda: cells[5].value)
 
 
 class Node(AnyCluster):
@@ -362,6 +349,22 @@ class StockServer(AnyServer):
         self.assertLess(tracemalloc.get_traced_memory()[1], 500_000)
         self.assertEqual([len(cell.value) for cell in cells], sizes)
         self.assertEqual(([cell.value for cell in client.root["cells"]], traffic.requests[b"B"]), ([0] * CELLS, 1))
+
+    def test_fetched_record_of_another_class_retires_a_kept_object(self) -> None:
+        relay, addresses = self.relayed()
+        client, _, cells = self.warm(addresses)
+        relay.cut_after(sent=0)
+        client.abort()
+        # As if a pack had removed the cell, and its oid were given to a dictionary.
+        record = self.other.storage.load(self.other.root._p_oid)
+        self.other.storage.begin()
+        self.other.storage.store(cells[5]._p_oid, cells[5]._p_oid + record[8:])
+        self.other.storage.end(lambda oids: None)
+        client.abort()
+        traffic = Traffic(client)
+        self.assertEqual([cell.value for cell in client.root["cells"][:2]], [0, 0])
+        self.assertEqual(traffic.fetched_ahead, CELLS - 2)
+        self.assertRaises(ReadConflictError, lambda: cells[5].value)
 
 
 class Policy(Base):
@@ -432,22 +435,6 @@ class Policy(Base):
         client.abort()
         traffic = Traffic(client)
         self.assertEqual(([cell.value for cell in client.root["cells"]], traffic.fetched_ahead), ([0] * CELLS, 0))
-
-    def test_fetched_record_of_another_class_retires_a_kept_object(self) -> None:
-        relay, addresses = self.relayed()
-        client, _, cells = self.warm(addresses)
-        relay.cut_after(sent=0)
-        client.abort()
-        # As if a pack had removed the cell, and its oid were given to a dictionary.
-        record = self.other.storage.load(self.other.root._p_oid)
-        self.other.storage.begin()
-        self.other.storage.store(cells[5]._p_oid, cells[5]._p_oid + record[8:])
-        self.other.storage.end(lambda oids: None)
-        client.abort()
-        traffic = Traffic(client)
-        self.assertEqual([cell.value for cell in client.root["cells"][:2]], [0, 0])
-        self.assertEqual(traffic.fetched_ahead, CELLS - 2)
-        self.assertRaises(ReadConflictError, lambda: cells[5].value)
 
 
 del AnyServer, AnyCluster

@@ -11,6 +11,7 @@ from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
 VERSIONS = ["3.9", "3.10", "3.11", "3.12", "3.13"]
+TESTS = ["argument_tests.py", "tests.py", "read_ahead_tests.py", "turn_tests.py", "retry_tests.py", "kept_tests.py"]
 # Stock Durus cannot commit under Python 3.13.0, where this attribute is read-only.
 PROBE = "import io, pickle, pip; pickle.Pickler(io.BytesIO()).persistent_id = int"
 
@@ -46,9 +47,10 @@ def main(scratch):
         if python:
             pip(python, "install", "--target", scratch / name, wheel, *([] if options.all_pythons else ["--no-deps"]))
             cluster = {"PACKMASTER_BIN": options.binary, "FIRST_PORT": options.first_port}
-            pip(python, "install", "--prefer-binary", "--target", scratch / f"pytest-{name}", "pytest", "gevent", "gunicorn")
+            tools = ["pytest", "gevent", "gunicorn"]
+            pip(python, "install", "--prefer-binary", "--target", scratch / f"pytest-{name}", *tools)
             paths = f"{scratch / name}:{scratch}/pytest-{name}"
-            for tests in ["argument_tests.py", "tests.py", "read_ahead_tests.py", "turn_tests.py", "retry_tests.py"]:
+            for tests in TESTS:
                 run(python, "-B", HERE / tests, PYTHONPATH=scratch / name, **cluster)
             for tests in ["interrupt_tests.py", "fork_tests.py"]:
                 run(python, "-B", HERE / tests, PYTHONPATH=paths, **cluster)

@@ -142,7 +142,7 @@ class Tests(unittest.TestCase):
     def test_node_that_greets_but_does_not_sync_is_skipped(self):
         relay = Relay(cluster.plain[0])
         self.addCleanup(relay.close)
-        relay.cut_after(sent=5)
+        relay.cut_after(sent=5 + 9)  # V, and the request for positions.
         client = self.connect([relay.address, cluster.plain[1]])
         self.assertEqual((relay.withheld, client.storage.address), (b"S", cluster.plain[1]))
 
@@ -190,7 +190,7 @@ class Tests(unittest.TestCase):
         client.abort()
         self.assertEqual(client.root["a"].value, 0)
         relay.node.sendall(relay.withheld)
-        self.assertEqual(relay.node.recv(1), b"O")
+        self.assertEqual(relay.node.recv(34, socket.MSG_WAITALL)[::33], b"PO")
         client.root["a"].value += 1
         self.assertRaises(WriteConflictError, client.commit)
         self.assertEqual(self.stored("a"), 1)
@@ -246,40 +246,19 @@ class Tests(unittest.TestCase):
         self.assertRaises(ConnectionLost, next, crawler)
         self.assertEqual([cell.value for cell in list(client.get_crawler())[1:]], [1, 1])
 
-    def test_pack_removes_and_reuses_cached_oids(self):
-        self.change(a=[Cell("old") for _ in range(200)])
-        self.change(b=[Cell("keeps the holes below the highest oid") for _ in range(200)])
-        relay, client = self.relayed()
-        old = {cell._p_oid: cell for cell in client.root["a"].value if cell.value == "old"}
-        relay.cut_after(sent=0)
-        self.assertRaises(ConnectionLost, lambda: client.root["b"].value)
-        relay.close()
-        self.change(a=0)
-        cluster.ctl("pack", "--wait").check_returncode()
-
-        def reuses():
-            self.change(a=[Cell("new") for _ in range(32)])
-            return any(cell._p_oid in old for cell in self.stored("a"))
-
-        wait_for(reuses)
-        client.abort()
-        for cell in client.root["a"].value:
-            self.assertEqual(cell.value, "new")
-            old.pop(cell._p_oid, None)
-        self.assertRaises(ReadConflictError, lambda: old.popitem()[1].value)
-
     def lose_cells(self, make=Cell) -> "tuple[Connection, dict[bytes, Cell]]":
         """A client changes a and creates cells. Then all disks are put back, while it is in a transaction on that."""
         cluster.copy_disks("", ".snapshot")
         client = self.connect()
         cells = client.root["a"].value = [make("lost") for _ in range(200)]
         client.commit()
+        lost = {cell._p_oid: cell for cell in cells}
         client.root["b"].value = len(client.root["a"].value)
         cluster.copy_disks(".snapshot", "")
         self.assertRaises(ConnectionLost, client.commit)
         client.abort()
         self.assertEqual((client.root["a"].value, client.root["b"].value), (0, 0))
-        return client, {cell._p_oid: cell for cell in cells}
+        return client, lost
 
     def reuse(self, connection: Connection, lost: "dict[bytes, Cell]", make: type) -> Cell:
         """Stores new objects until one has the oid of a lost cell, and returns that cell."""
@@ -310,8 +289,7 @@ class Tests(unittest.TestCase):
         total = self.reuse(self.connect(), lost, PersistentDict)
         for _ in range(2):
             client.abort()
-            total.invalidate()
-            self.assertRaises(WriteConflictError, client.commit)
+            self.assertRaises(ReadConflictError, lambda: total.invalidate())
         client.abort()
         self.assertEqual({len(new) for new in client.root["made"]}, {0})
 

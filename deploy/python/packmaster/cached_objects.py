@@ -28,6 +28,8 @@ class CachedObjects:
         self._dead: list[_Reference] = []
         # A method of a list is atomic, and no signal handler interrupts it.
         self._on_death = self._dead.append
+        # Durus creates a second object for an oid if a reference names another class. The application may keep both.
+        self._displaced: dict[int, _Reference] = {}  # By the id of the object.
         for oid in list(earlier):
             if (instance := earlier.get(oid)) is not None:
                 self[oid] = instance
@@ -39,6 +41,8 @@ class CachedObjects:
         return default
 
     def __setitem__(self, oid: bytes, instance: PersistentObject) -> None:
+        if oid in self.mapping and (earlier := self.get(oid)) is not None and earlier is not instance:
+            self._displaced[id(earlier)] = self.mapping[oid]
         reference = _Reference(instance, self._on_death)
         reference.oid = oid
         self.mapping[oid] = reference
@@ -64,3 +68,13 @@ class CachedObjects:
             reference = dead.pop()
             if mapping.get(reference.oid) is reference:
                 del mapping[reference.oid]
+        if self._displaced:
+            self._displaced = {address: each for address, each in self._displaced.items() if each() is not None}
+
+    def instances(self) -> list[tuple[bytes, PersistentObject]]:
+        """All living objects with their oids, also those that another object has displaced."""
+        references = [*self._displaced.values(), *self.mapping.values()]
+        return [(each.oid, instance) for each in references if (instance := each()) is not None]
+
+    def forget_displaced(self, instance: PersistentObject) -> None:
+        self._displaced.pop(id(instance), None)

@@ -11,7 +11,7 @@ import socket
 import ssl
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from encodings import idna
 from io import BytesIO
 from os import getpid
@@ -24,6 +24,7 @@ from durus.storage_server import SocketAddress
 from . import process
 from .addresses import Endpoint
 from .oid_pool import OidPool
+from .oid_set import FormatError, OidSet
 from .read_ahead import ReadAhead
 from .socket_errors import is_socket_error
 
@@ -41,6 +42,13 @@ _LIMIT_MARKER = b"\x7f\xff\xff\xfe"
 _THREAD_MARKER = b"\x7f\xff\xff\xfc"
 # Precedes an answer any number of times, while the request waits for the turn of another client, or its data moves.
 _WAITING = b"W"
+# The load of this oid asks for `_POSITION`.
+_POSITION_MARKER = b"\x7f\xff\xff\xfb\0\0\0\0"
+# With a position, it precedes the answer to S or C, or the status O of a commit, if the position is new.
+_POSITION = b"P"
+_POSITION_BYTES = 32
+# A bulk load of this oid and a position asks which oids may name other objects now than at that position.
+_REASSIGNED_MARKER = b"\x7f\xff\xff\xfa\0\0\0\0"
 
 
 def _thread_marker_load(thread: int) -> bytes:
@@ -50,6 +58,11 @@ def _thread_marker_load(thread: int) -> bytes:
 
 class LinkError(Exception):
     """The node cannot be reached, has gone, or breaks the protocol."""
+
+
+class _AllOids:
+    def __contains__(self, oid: object) -> bool:
+        return True
 
 
 class Link:
@@ -66,6 +79,10 @@ class Link:
         self.is_idle = True
         self.oids = OidPool()
         self.ahead = ahead
+        #: The state of the database after the last answer, if the server tells it. It begins with the generation.
+        self.position: bytes | None = None
+        #: How many times the node has reported changes.
+        self.sync_count = 0
         self._timeout = timeout
         self._received = BytesIO()
         # The thread that was last named to the node. A client that only reads never waits for a turn, and names none.
@@ -78,6 +95,8 @@ class Link:
             self.send(b"V" + _VERSION)
             if self.read(4) != _VERSION:
                 raise LinkError("the server does not speak version 1 of the Durus protocol")
+            self.send(b"L" + _POSITION_MARKER)
+            self.read_status(b"TKI")
             # A node answers a sync only when it has every acknowledged commit. One without a master does not answer.
             self.ask_changes(b"S")
             # Any command may wait for a slow link of a proxy. This number is that of no thread.
@@ -139,11 +158,41 @@ class Link:
         else:
             self.send(command)
         count = self.read(4)
-        while count.startswith(_WAITING):
-            count = count[1:] + self.read(1)
+        if count[0]:
+            while count.startswith(_WAITING):
+                count = count[1:] + self.read(1)
+            if count.startswith(_POSITION):
+                notice = count + self.read(1 + _POSITION_BYTES)
+                self.position, count = notice[1:-4], notice[-4:]
+        self.sync_count += 1
         changed: list[bytes] = split_oids(self._read_long(8 * int.from_bytes(count, "big")))
         self.ahead.discard(changed)
         return changed
+
+    def read_commit_status(self) -> bytes:
+        status = self.read_status(b"OIP")
+        if status == _POSITION:
+            notice = self.read(_POSITION_BYTES + 1)
+            self.position, status = notice[:-1], notice[-1:]
+            if status != b"O":
+                raise LinkError(f"unexpected status {status!r}")
+        return status
+
+    def ask_reassigned(self, position: bytes) -> Container[bytes] | None:
+        """The oids that may name other objects now than at this position, or None if the node is too old to say."""
+        self._send_bulk([_REASSIGNED_MARKER, *split_oids(position)])
+        status, record = self._read_answer(self.read_status(b"OK"))
+        self._end_bulk(status)
+        if record is None:
+            return None
+        if record == b"\0":
+            return _AllOids()
+        if not record.startswith(b"\1"):
+            raise LinkError("unexpected answer to the question about reassigned oids")
+        try:
+            return OidSet(record[1:])
+        except FormatError as error:
+            raise LinkError(str(error)) from error
 
     def new_oid(self, instance: PersistentObject | None) -> bytes:
         if self.owner_pid != getpid():

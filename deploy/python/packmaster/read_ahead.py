@@ -212,6 +212,9 @@ class ReadAhead:
             for oid in self._records.keys() & oids:
                 self._records_bytes -= len(self._records.pop(oid)) + _OVERHEAD_BYTES
 
+    def clear(self) -> None:
+        self.discard(list(self._records))
+
     def on_miss(self, oid: bytes) -> list[bytes]:
         """Returns the oids to fetch with `oid`. `on_loaded` follows, then `admit` and `put`, or `on_skipped`."""
         credit = self._credit

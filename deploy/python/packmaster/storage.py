@@ -4,8 +4,8 @@ A transaction never spans two sockets. When the socket is lost, every load and c
 transaction. Only then does the storage connect again. The new node does not know which changes and packs the client has
 missed, so the storage reports every cached object as changed. In a forked child, the parent's socket counts as lost.
 
-An object that the application still holds may be gone by then, and its oid may belong to another one: after a pack, or if the
-cluster was put back from snapshots. Where that shows, the object is retired: it conflicts for ever, and is never stored.
+An object that the application still holds may be gone, and its oid may belong to another one: after a pack or a
+restore, or if the cluster has lost commits. `kept_objects` retires such an object.
 
 A load may fetch other records too (`read_ahead`). The node counts them as loaded, so it reports their changes, and they are
 as valid as the objects in the cache of the `Connection`. They are dropped when a sync or a commit reports them, when this
@@ -27,20 +27,19 @@ from __future__ import annotations
 import logging
 import ssl
 import time
-import weakref
 from collections.abc import Callable, Iterable, Iterator
 
 from durus.connection import ROOT_OID, Connection
 from durus.error import ConflictError, DurusError, DurusKeyError, ReadConflictError, WriteConflictError
 from durus.persistent import PersistentObject
-from durus.serialize import ObjectWriter, unpack_record
+from durus.serialize import ObjectWriter
 from durus.storage import Storage
-from durus.utils import int4_to_str, int8_to_str, loads
+from durus.utils import int4_to_str, int8_to_str
 
 from .addresses import Address, Addresses, Endpoint, endpoints
 from .arguments import checks_types, is_address, is_port
-from .cached_objects import CachedObjects
-from .connection_state import RETIRED_OID, caller, invalidate, retire, take_back
+from .connection_state import RETIRED_OID, RetiredObject, caller, invalidate, is_loading_retired, take_back
+from .kept_objects import KeptObjects
 from .link import Answer, Link, LinkError
 from .outcome import Outcome, note_unknown_outcome
 from .read_ahead import Credit, ReadAhead
@@ -51,6 +50,8 @@ _RETRY_PAUSE_S = 0.1
 _SENDS_MAX = 4
 # No object has this oid. Its load is answered with F if the last commit has found no disk space, and otherwise with K.
 _CAUSE_MARKER = int8_to_str(0x7FFF_FFFD << 32)
+
+_Handler = Callable[[list[bytes]], None]
 
 _log = logging.getLogger("packmaster")
 
@@ -123,7 +124,7 @@ class ClientStorage(Storage):
         self._outcome = Outcome.NOT_STORED  # Of the last commit, until the next one or the end of a transaction.
         self._records = None  # By oid, between `begin` and `end`.
         self._new_objects = []  # (connection, object, oid), until the object is stored or taken back.
-        self._held = {}  # By oid: weak references to objects of earlier links that were not loaded since.
+        self._kept = KeptObjects()
         self._link = self._connect()
 
     def __str__(self) -> str:
@@ -135,9 +136,11 @@ class ClientStorage(Storage):
         return self._addresses[0] if self._link and not self._link.is_inherited else None
 
     def load(self, oid: bytes) -> bytes:
+        # The first thing that a `Connection` does is to load the root.
         if oid == ROOT_OID and (connection := caller(Connection.get_stored_pickle).get("self")) is not None:
-            if not isinstance(connection.cache.objects, CachedObjects):
-                connection.cache.objects = CachedObjects(connection.cache.objects)
+            self._serve(connection)
+        elif oid == RETIRED_OID and is_loading_retired():
+            raise RetiredObject
         # The same as `_exchange`, without the cost of its calls in every load.
         link = self._link
         if link is None or not link.is_idle:
@@ -147,40 +150,45 @@ class ClientStorage(Storage):
             status, record = b"O", link.ahead.take(oid)
             if record is None:
                 status, record = self._fetch(link, oid)
+            if may_retire := oid in self._kept.unverified:
+                self._kept.verify(oid, (status, record))
             link.is_idle = True
         except BaseException as error:
             self._on_exception(link, error)
             raise
-        if self._held:
-            retired = self._check_held(oid, status, record)
-            if retired is not None and retired is caller(Connection.load_state).get("obj"):
-                raise DurusKeyError(oid)
+        if may_retire and is_loading_retired():
+            raise DurusKeyError(oid)
         return record or _record(oid, status, record)
 
     def bulk_load(self, oids: Iterable[bytes]) -> Iterator[bytes]:
         oids, link = list(oids), self._link
-        for oid, answer in zip(oids, self._exchange(Link.bulk_load, oids)):
+        answers, sync_count = self._exchange(self._bulk_load, oids), link.sync_count
+        for oid, answer in zip(oids, answers):
             # The caller may have reconnected meanwhile, and the new node would never invalidate these records.
             if link is not self._link:
                 raise self._error()
-            self._check_held(oid, *answer)
-            yield _record(oid, *answer)
+            # After a sync, a change of this record may have been reported already.
+            yield _record(oid, *answer) if link.sync_count == sync_count else self.load(oid)
 
     def sync(self) -> list[bytes]:
         # `_sync` ends a transaction. `Connection` also syncs within one, after a load of a changed object.
         connection = caller(Connection._sync).get("self")
         if connection is None:
             try:
-                return self._exchange(_sync_within_transaction)
+                changed, conflict = self._exchange(self._sync_within_transaction)
             except BaseException as error:
                 # A caller that is no `Connection` has the changes only when this returns.
                 self._end_link(self._link, error)
                 raise
+            if conflict:
+                raise conflict
+            return changed
         self._take_back()
         self._records, self._outcome = None, Outcome.NOT_STORED
+        self._kept.end_commit()
         if self._link is not None and self._link.is_idle:
             try:
-                return self._exchange(_sync_after_transaction, connection)
+                return self._exchange(self._sync_after_transaction, connection)
             except ConnectionLost:
                 pass
         self._reconnect(connection)
@@ -189,14 +197,13 @@ class ClientStorage(Storage):
     def new_oid(self) -> bytes:
         call = caller(ObjectWriter._persistent_id) if self._records is not None else {}
         try:
-            oid = self._exchange(Link.new_oid, call.get("obj"))
+            oid = self._exchange(self._new_oid, call.get("obj"))
         except ConnectionLost:
             if self._records is None:
                 raise
             # `Connection` takes oids back from new objects only if `end` raises the conflict. This placeholder lets the
             # commit get there. It is never sent.
             oid = int8_to_str(_OID_MAX - len(self._new_objects))
-        self._check_held(oid, b"K", None)
         if call:
             self._new_objects.append((call["self"].connection, call["obj"], oid))
         return oid
@@ -206,6 +213,7 @@ class ClientStorage(Storage):
         if self._outcome is Outcome.STORED:
             self._outcome = Outcome.NOT_STORED
         self._records = {}
+        self._kept.begin_commit()
 
     def store(self, oid: bytes, record: bytes) -> None:
         self._records[oid] = record
@@ -232,6 +240,13 @@ class ClientStorage(Storage):
             finally:
                 link.close()
 
+    def _serve(self, connection: Connection) -> None:
+        if self._kept.serves(connection):
+            return
+        self._kept.serve(connection)
+        if self._link is not None and self._link.is_inherited and not connection.get_cache_count():
+            self._reconnect(connection)
+
     def _fetch(self, link: Link, oid: bytes) -> Answer:
         """Returns the status and the record from the node. The same request may fetch other records ahead."""
         if not self._read_ahead_bytes:
@@ -248,16 +263,40 @@ class ClientStorage(Storage):
             link.ahead.on_loaded(record)
         return status, record
 
-    def _check_held(self, oid: bytes, status: bytes, record: "bytes | None") -> "PersistentObject | None":
-        """Retires and returns the object of an earlier link, if its oid has no object now, or one of another class."""
-        if status == b"I" or oid not in self._held:
-            return None
-        held = self._held[oid]()
-        is_gone = held is not None and (record is None or loads(unpack_record(record)[1]) is not type(held))
-        if is_gone:
-            retire(held, oid)
-        del self._held[oid]
-        return held if is_gone else None
+    def _bulk_load(self, link: Link, oids: list[bytes]) -> list[Answer]:
+        answers = link.bulk_load(oids)
+        if self._kept.unverified:
+            for oid, answer in zip(oids, answers):
+                self._kept.verify(oid, answer)
+        return answers
+
+    def _new_oid(self, link: Link, instance: PersistentObject | None) -> bytes:
+        while True:
+            oid = link.new_oid(instance)
+            if (earlier := self._kept.on_unused(oid)) is None:
+                return oid
+            # The commit may refer to the earlier object by this oid.
+            link.oids.give_back(earlier, oid)
+
+    def _sync_after_transaction(self, link: Link, connection: Connection) -> list[bytes]:
+        changed = link.ask_changes(b"S")
+        if not self._kept.follow(link):
+            changed += self._kept.on_generation(link, self._new_objects)
+        connection.invalid_oids.update(changed)
+        return changed
+
+    def _sync_within_transaction(self, link: Link) -> tuple[list[bytes], ConflictError | None]:
+        changed = link.ask_changes(b"S")
+        if has_new_generation := not self._kept.follow(link):
+            changed += self._kept.on_generation(link, self._new_objects)
+        if (changed or has_new_generation) and (connection := caller(Connection.get_stored_pickle).get("self")):
+            invalidate(connection, changed)
+            # `Connection` does not see the conflicts of retired objects, and would repeat the load with the old oid.
+            if has_new_generation and is_loading_retired():
+                return changed, RetiredObject()
+            if has_new_generation and connection.invalid_oids:
+                return changed, ReadConflictError(list(connection.invalid_oids))
+        return changed, None
 
     def _end(self, handle_invalidations):
         records, self._records = self._records, None
@@ -266,6 +305,7 @@ class ClientStorage(Storage):
             if conflict:
                 raise conflict
             self._outcome, self._new_objects = Outcome.STORED, []
+            self._kept.end_commit()
         except BaseException as error:
             if self._outcome is Outcome.UNKNOWN:
                 self._end_link(self._link, error)
@@ -274,45 +314,56 @@ class ClientStorage(Storage):
 
     def _commit(self, link, records, handle_invalidations):
         """Returns None if the records are stored, or else the conflict."""
-        if conflict := self._check_unloaded(link, records):
+        kept = self._kept
+        if kept.unverified:
+            # A `ComputedAttribute` is changed without a load.
+            for oid in records.keys() & kept.unverified.keys():
+                kept.verify(oid, link.load(oid))
+        if conflict := kept.conflict(records):
             return conflict
         data = b"".join(part for oid, record in records.items() for part in (int4_to_str(8 + len(record)), oid, record))
         for _ in range(_SENDS_MAX):
             # A client is not told of its own changes.
             link.ahead.discard(records)
-            conflict = _conflict(link.ask_changes(b"C"), handle_invalidations)
+            changed = link.ask_changes(b"C")
+            while not kept.follow(link):
+                # The node takes no question between C and the data.
+                self._send_data(link, b"")
+                if conflict := self._on_generation_in_commit(link, records, changed, handle_invalidations):
+                    return conflict
+                changed = link.ask_changes(b"C")
+            conflict = _conflict(changed, handle_invalidations)
             is_refused = self._send_data(link, b"" if conflict else data)
             if not is_refused:
                 if not conflict:
+                    kept.follow(link)
                     link.oids.on_stored(records)
                 return conflict
             if not handle_invalidations:
                 break
             # Unlike C, a sync waits until the node has the change that caused the refusal.
             changed = link.ask_changes(b"S")
-            conflict = _conflict(changed, handle_invalidations)
+            if kept.follow(link):
+                conflict = _conflict(changed, handle_invalidations)
+            else:
+                conflict = self._on_generation_in_commit(link, records, changed, handle_invalidations)
             # Without a change, the refusal has another cause, and would be repeated.
             if conflict or not changed:
                 break
         return conflict or _refusal(link)
 
-    def _check_unloaded(self, link: Link, records: dict[bytes, bytes]) -> ConflictError | None:
-        """A `ComputedAttribute` is changed without a load. So the commit must find out whether it is retired."""
-        if self._loss is None:
-            return None
-        for oid in records.keys() & self._held.keys():
-            self._check_held(oid, *link.load(oid))
-        connection = caller(Connection.commit).get("self")
-        changed = connection.changed if connection else {}
-        retired = [oid for oid, instance in changed.items() if instance._p_oid == RETIRED_OID]
-        return WriteConflictError(retired) if retired else None
+    def _on_generation_in_commit(
+        self, link: Link, records: dict[bytes, bytes], changed: list[bytes], handle_invalidations: _Handler | None
+    ) -> ConflictError | None:
+        changed += self._kept.on_generation(link, self._new_objects)
+        return _conflict(changed, handle_invalidations) or self._kept.conflict(records)
 
     def _send_data(self, link: Link, data: bytes) -> bool:
         """Ends the command C, and returns whether the commit was refused. Empty data gets no answer."""
         if data:
             self._outcome = Outcome.UNKNOWN
         link.send(int4_to_str(len(data)) + data)
-        is_refused = bool(data) and link.read_status(b"OI") == b"I"
+        is_refused = bool(data) and link.read_commit_status() == b"I"
         if is_refused:
             self._outcome = Outcome.NOT_STORED
         return is_refused
@@ -381,9 +432,7 @@ class ClientStorage(Storage):
         try:
             # The link becomes usable last, so that an exception cannot leave the old cache in use with it.
             connection.invalid_oids.update(connection.cache.objects)
-            held = {oid: reference for oid, reference in self._held.items() if reference() is not None}
-            held.update({each._p_oid: weakref.ref(each) for each in connection.cache if each is not None})
-            self._held, self._link = held, link
+            self._link = link
         except BaseException:
             self._link = None
             link.close()
@@ -396,7 +445,7 @@ class ClientStorage(Storage):
             failures = []
             for _ in range(len(self._addresses)):
                 try:
-                    return Link(self._addresses[0], self._tls, self._timeout, ahead)
+                    return self._open_link(ahead)
                 except LinkError as error:
                     failures.append(f"{self._addresses[0]}: {error}")
                     self._next_address()
@@ -408,21 +457,17 @@ class ClientStorage(Storage):
                 raise Unavailable("no node serves this client: " + "; ".join(failures))
             time.sleep(_RETRY_PAUSE_S)
 
+    def _open_link(self, ahead: ReadAhead) -> Link:
+        link = Link(self._addresses[0], self._tls, self._timeout, ahead)
+        try:
+            self._kept.on_new_link(link)
+        except BaseException:
+            link.close()
+            raise
+        return link
+
     def _next_address(self):
         self._addresses = self._addresses[1:] + self._addresses[:1]
-
-
-def _sync_after_transaction(link: Link, connection: Connection) -> list[bytes]:
-    changed = link.ask_changes(b"S")
-    connection.invalid_oids.update(changed)
-    return changed
-
-
-def _sync_within_transaction(link: Link) -> list[bytes]:
-    changed = link.ask_changes(b"S")
-    if changed and (connection := caller(Connection.get_stored_pickle).get("self")) is not None:
-        invalidate(connection, changed)
-    return changed
 
 
 def _refusal(link: Link) -> WriteConflictError:
