@@ -17,6 +17,7 @@ pub mod data_voters;
 pub mod early_promise;
 pub mod election;
 pub mod identity;
+pub mod kept_oids;
 pub mod known_voters;
 pub mod log;
 pub mod outdated_file;

@@ -587,6 +587,24 @@ fn each_rule_for_giving_up_a_file_is_needed() {
     fall("outdated file", OutdatedFile::new(OUTDATED).without(OrphansSaved), "NothingErased");
 }
 
+// ---- the oids of removed objects ----
+
+#[test]
+fn a_kept_object_never_becomes_another_one_and_each_rule_is_needed() {
+    use packmaster_models::kept_oids::{KeptOids, Rule, Scope};
+    let _guard = one_at_a_time();
+    let model = || KeptOids::new(Scope { packs: 3 });
+    hold("kept oids", model());
+    for rule in [
+        Rule::BeginningReported,
+        Rule::AllHostsAwaited,
+        Rule::ReloadKeepsBeginning,
+        Rule::UnknownCountsAsRecent,
+    ] {
+        fall("kept oids", model().without(rule), "KeptObjectStays");
+    }
+}
+
 // ---- a proxy and former voters ----
 
 #[test]
