@@ -17,10 +17,6 @@ from durus.utils import int8_to_str, str_to_int8
 
 import common
 
-# How long a client asks a stock server for an oid that may never come. A cluster frees a removed oid when every node
-# has reported that its clients were told, which takes as long as the machine needs.
-STOCK_WATCHED_S = 5
-
 
 def outcome(work):
     """The result, or the name of the exception."""
@@ -182,30 +178,6 @@ def first_free(client, gone, limit_s=common.LIMIT_S):
     return None
 
 
-def no_reuse_before_told(servers):
-    """No oid of a removed object is given out while a client has not been told."""
-    names = ['x%d' % at for at in range(4)]
-    maker = family(servers, *names)
-    gone = [number(maker.get_root()[name]._p_oid) for name in names]
-    late = servers.connect()
-    held = late.get_root()['x0']
-    held.name
-    unlink(maker, *names)
-    servers.pack(int8_to_str(gone[0]))
-    maker.abort()
-    taker = servers.storage()
-    taker.oid_pool_size = 100
-    early = [number(taker.new_oid()) for _ in range(100)]
-    reused_early = sorted(set(early) & set(gone))
-    late.abort()
-    maker.abort()
-    taker.sync()
-    other = servers.storage()
-    is_stock = len(servers.ports) == 1
-    reused = first_free(other, gone, STOCK_WATCHED_S if is_stock else common.LIMIT_S)
-    return {'reused before the sync': reused_early, 'reused after the sync': reused is not None}
-
-
 def resurrection_of_a_read_object(servers):
     """A client links an object again that it has read, and that was unlinked and removed by a pack meanwhile."""
     maker = family(servers, 'x')
@@ -283,43 +255,24 @@ def change_of_a_dead_object(servers):
     }
 
 
-def reused_oid(servers):
-    """A client was told that an object is removed, and keeps its ghost; then another object gets the oid."""
+def kept_object(servers: Servers) -> dict[str, object]:
+    """A client was told that an object is removed, and keeps its ghost. Others create objects. Then it leaves."""
     maker = family(servers, 'x', 'y')
     holder = servers.connect()
     held = holder.get_root()['x']
     held.name
-    gone = [number(maker.get_root()[name]._p_oid) for name in 'xy']
     unlink(maker, 'x', 'y')
+    maker.get_storage().close()
     servers.pack(held._p_oid)
     holder.abort()
-    maker.abort()
-    taker = Connection(servers.storage())
-    taker.get_storage().oid_pool_size = 1
-    deadline = time.time() + common.LIMIT_S
-    made = []
-    root = taker.get_root()
-    root['new'] = PersistentDict()
-    # Store new objects until one gets the oid of the held object.
-    while not any(number(new._p_oid) == gone[0] for new in made):
-        assert time.time() < deadline, 'the oid is not given out again'
-        new = leaf('new%d' % len(made))
-        root['new'][str(len(made))] = new
-        taker.commit()
-        made.append(new)
-        time.sleep(0.01)
-    # A slave may apply the commit later than the master, unless a client has synced there.
-    for _ in servers.ports:
-        servers.connect().abort()
-    before = outcome(lambda: held.name)
+    taker = servers.connect()
+    taker.get_root()['new'] = made = [leaf('new') for _ in range(100)]
+    taker.commit()
     holder.abort()
-    after = outcome(lambda: held.name)
-    return {
-        'ghost before the sync': before[:3],
-        'ghost after the sync': after[:3],
-        'newest object': made[-1].name[:3],
-        'first new object, by another client': servers.connect().get_root()['new']['0'].name,
-    }
+    saw: dict[str, object] = {'kept object': outcome(lambda: held.name)}
+    holder.get_storage().close()
+    is_reused = held._p_oid in [new._p_oid for new in made]
+    return dict(saw, reused=is_reused or first_free(servers.storage(), [number(held._p_oid)]) is not None)
 
 
 def idle_clients(servers: Servers) -> dict[str, object]:
@@ -350,9 +303,9 @@ def idle_clients(servers: Servers) -> dict[str, object]:
     return dict(result, told=all(each._p_is_ghost() for each in held))
 
 
-CASES = [dead_object_loads, invalidations, invalidations_above_the_highest, holes, no_reuse_before_told,
+CASES = [dead_object_loads, invalidations, invalidations_above_the_highest, holes,
          resurrection_of_a_read_object, resurrection_of_an_unread_object, resurrection_after_being_told,
-         change_of_a_dead_object, reused_oid, idle_clients]
+         change_of_a_dead_object, kept_object, idle_clients]
 
 
 def main():

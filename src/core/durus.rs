@@ -43,13 +43,15 @@ mod testing;
 mod tests;
 
 pub use caches::invalidating::INVALIDATIONS_AT_ONCE;
-pub(crate) use caches::still_cached::RemovedOidsStillCached;
+pub(crate) use caches::positions::{ClientPosition, REMOVAL_MARKER_OID, TxStamp, removal_record};
 pub(crate) use commit::{CommitChecker, CommitContext, CommitRequest, CommitVerdict, FinalRefusal};
 pub(crate) use first_root::RootCreationArbiter;
 pub(crate) use limits::WAIT_MAX;
 pub use limits::{COMMAND_MAX, LimitUnit, Limits, ListenerPolicy, TRANSACTION_BYTES_MOST};
 pub use memory::COMMITS_IN_MEMORY;
 pub use oids::BLOCK_OIDS_MAX;
+pub use oids::removals::HELD_BACK_OIDS_MAX;
+pub(crate) use oids::removals::Removals;
 pub(crate) use oids::{
     BLOCK_SESSION_ID, FileOidBounds, OidAllocationOutcome, OidOwnership, OidPool, SessionHost,
     SessionKey,
@@ -61,7 +63,7 @@ pub(crate) use requests::{
 pub(crate) use sessions::Sessions;
 pub use sessions::close::CloseReason;
 pub(crate) use sessions::node::{CommittedStateView, ReadError, SessionAction, UncommittedTail};
-pub(crate) use sessions::saved::{SavedReferences, SavedSessions, SavedThreads};
+pub(crate) use sessions::saved::{SavedPositions, SavedReferences, SavedSessions, SavedThreads};
 pub(crate) use sessions::saved_waits::SavedWaitingCommands;
 pub(crate) use sessions::session::OIDS_PER_WORK_SHARE;
 pub use turns::LARGE_COMMIT_BYTES;

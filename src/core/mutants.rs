@@ -269,8 +269,12 @@ mutants! {
     OwnedOidGiven: "an oid that a session holds is given to no other session", "packmaster: design";
     UsedOidGiven: "an oid that is committed but not visible yet is not given out", "packmaster: design";
     StoredOidGiven: "the oid of an existing object is not given out", "packmaster: design";
-    HolesBeforeTold: "the oid of a removed object is reused only when no client can have that object in its cache",
-        "packmaster: design";
+    KeptOidReused: "the oid of a removed object is held back while a connection lives that began before the removal",
+        "packmaster 0.9.0";
+    ReloadForgetsBeginnings: "a proxy's next process knows in which generation each connection began", "design";
+    UnseenPacksRemovedNothing: "a node that has not seen a pack assumes that it has removed every unused oid", "design";
+    MissingUnconfirmed: "an object is called missing only after the master has confirmed the position",
+        "packmaster 0.9.0";
     UncommittedPacked: "a pack contains only committed transactions", "packmaster: design";
     BuiltBeforeCut: "a node builds a base only when it has everything up to the cut", "packmaster: design";
     RecoveringAccused: "a node that knows what it has lost is not accused of having forgotten it", "KIP-966";

@@ -39,7 +39,7 @@
 //! | `ProbeReply.file_len` for a tool's list of files | always: that request waits for so many bytes, and is refused after its time limit |
 //! | `ClientReply.copy` | that of the last question, or 0; the question is repeated |
 //! | `ClientReply.oids` | at most [`OID_AHEAD_MAX`] above the applied limit |
-//! | `Register.told_generation`, `Told.generation`, `StillCached.generation` | at most the master's own |
+//! | `Register.oldest_generation`, `OldestConnection.generation` | at most the master's own |
 //! | `Reserve.hold_ms` | up to half of the master's `limits.wait_max` |
 //! | `Propose.command.at_wall_us` | never: the leader uses its own time |
 //! | `Propose`: `OidBlock.below` | from the epoch's master, at most [`OID_AHEAD_MAX`] above the limit and the leader's file |

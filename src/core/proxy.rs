@@ -56,7 +56,7 @@ pub(crate) use self::status::NO_MAJORITY;
 pub use self::status::{CacheStatus, NodeStatus, Status};
 use crate::admin::data_reply;
 use crate::delays::{LOAD_AGAIN_MS, PING_EVERY_MS, RetryTimer, STOP_PATIENCE_MS};
-use crate::durus::{CloseReason, Limits, RequestToMaster, SessionAction, Sessions};
+use crate::durus::{ClientPosition, CloseReason, Limits, RequestToMaster, SessionAction, Sessions};
 use crate::node::ExitCause;
 use crate::node::{Action, Input, StartupQueue};
 use crate::replication::requests::ReplyEnvelope;
@@ -443,6 +443,11 @@ impl Proxy {
                 &mut self.enrollment;
             match Action::from_session_action(action) {
                 Ok(action) => self.actions.push(action),
+                Err(SessionAction::Prefetch { conn, oids, as_of_seq, .. })
+                    if ClientPosition::asked_about(&oids).is_some() =>
+                {
+                    loads.add(conn, oids, as_of_seq, false)
+                }
                 Err(SessionAction::Prefetch { conn, mut oids, as_of_seq: as_of, are_optional }) => {
                     // The first oid is requested even if it is cached: the session then needs an earlier version.
                     let first = oids.first().copied();

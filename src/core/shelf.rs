@@ -43,7 +43,7 @@ pub use index::indexing::IndexWriter;
 pub use index::oid_map::OidMap;
 pub(crate) use index::saved_places::is_unreadable_index_error;
 pub(crate) use offset_map::MAP_HEAD;
-pub use offset_map::{OffsetMap, OffsetMapLayout, SlotValueGenerator};
+pub use offset_map::{MAP_SLOTS_MAX, OffsetMap, OffsetMapLayout, SlotValueGenerator};
 pub(crate) use open::ShelfLoader;
 pub(crate) use open::blank_file_bytes;
 pub use open::empty_base;

@@ -35,6 +35,7 @@ pub mod mem;
 #[cfg(test)]
 pub(crate) mod mirror;
 pub mod promise;
+pub(crate) mod removed_oids;
 pub mod reserve;
 pub mod set_aside;
 pub mod synced;

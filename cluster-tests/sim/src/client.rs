@@ -12,6 +12,7 @@ use super::rng::Rng;
 use crate::history::{Session, SessionEventKind, Time};
 
 mod computed;
+mod kept;
 mod orders;
 mod plans;
 mod rows;
@@ -75,6 +76,10 @@ pub struct Client {
     /// The last thing that the client has done was to end a transaction, by a commit that was stored or not.
     has_ended_transaction: bool,
     cache: BTreeMap<u64, (Tag, Object)>,
+    /// Every object that this connection has loaded or stored (`kept`).
+    kept: BTreeMap<u64, Tag>,
+    /// The client loads objects that it has kept, and the new objects of other clients.
+    pub passes_oids: bool,
     pool: Vec<u64>,
     /// The number of oids that the client has asked for.
     new_asked: u8,
@@ -167,8 +172,9 @@ impl Client {
             wait: Wait::Nothing,
             has_ended_transaction: true,
             cache: BTreeMap::new(),
+            kept: BTreeMap::new(),
+            passes_oids: false,
             pool: Vec::new(),
-
             new_asked: 0,
             plan: None,
             reads: BTreeMap::new(),
@@ -227,8 +233,8 @@ impl Client {
         self.connection = Some(Connection { node, conn, session, received: Vec::new() });
         self.last_sent = 0;
         self.cache.clear();
+        self.kept.clear();
         self.pool.clear();
-
         self.plan = None;
         self.hand = None;
         self.stateless = None;
@@ -260,6 +266,10 @@ impl Client {
     /// Whether the client sends the data of a commit in its next turn.
     pub fn is_about_to_send_data(&self) -> bool {
         self.wait == Wait::Nothing && matches!(self.todo, Some(Todo::Data))
+    }
+
+    pub fn awaits_oids(&self) -> bool {
+        self.wait == Wait::Oids
     }
 
     /// Whether this client waits for the answer to a sync.
@@ -439,6 +449,7 @@ impl Client {
                     ));
                 }
                 book.note(session, self.asked, SessionEventKind::Loaded { oid, tag: Some(tag) });
+                self.keep(oid, tag, book);
                 self.cache.insert(oid, (tag, object));
                 self.missing = 0;
             }
@@ -451,6 +462,10 @@ impl Client {
             b'K' => {
                 book.missing_loads += 1;
                 book.note(session, self.asked, SessionEventKind::Missing { oid });
+                if self.plan == Some(Plan::Recall { oid }) {
+                    self.plan = None;
+                    return Ok(());
+                }
                 self.missing += 1;
                 if self.missing > 20 {
                     return Err(format!(
@@ -507,7 +522,11 @@ impl Client {
                 let event = sent.event(self.tag);
                 book.sessions[session].events.push(event);
                 for (oid, object) in std::mem::take(&mut self.writes) {
+                    self.keep(oid, self.tag, book);
                     self.cache.insert(oid, (self.tag, object));
+                    if self.pool.contains(&oid) {
+                        book.newest_object = Some(oid);
+                    }
                     self.pool.retain(|own| *own != oid);
                 }
                 self.plan = None;
@@ -527,6 +546,7 @@ impl Client {
     fn commit_data(&mut self, book: &mut ClientLog) -> Vec<u8> {
         let made = self.writes.iter().map(|(oid, _)| *oid).filter(|oid| self.pool.contains(oid));
         book.made.insert(self.tag, made.collect());
+        self.note_identities(book);
         let session = self.connection.as_ref().expect("the client is connected").session;
         let reads = self.reads.iter().map(|(oid, tag)| (*oid, *tag)).collect();
         let writes = self.writes.iter().map(|(oid, _)| *oid).collect();
@@ -598,6 +618,9 @@ impl Client {
                 self.plan = Some(plan);
                 self.reads.clear();
                 self.writes.clear();
+                if let Plan::Recall { .. } = plan {
+                    return self.go_on(rng);
+                }
                 self.wait = Wait::Sync;
                 return Next::Say(b"S".to_vec());
             }
@@ -608,7 +631,7 @@ impl Client {
                 self.wait = Wait::Pack;
                 return Next::Say(b"P".to_vec());
             }
-            self.plan = Some(self.choose(rng));
+            self.plan = Some(self.choose_recall(rng, book).unwrap_or_else(|| self.choose(rng)));
             self.reads.clear();
             self.writes.clear();
             if self.probing.is_some()

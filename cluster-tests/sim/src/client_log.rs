@@ -66,6 +66,10 @@ pub(super) struct SessionInfo {
 pub struct ClientLog {
     /// The oids under which each transaction has created new objects.
     pub made: BTreeMap<Tag, Vec<u64>>,
+    /// By the tag and the oid of a record: the transaction that has created its object.
+    pub(super) creators: BTreeMap<(Tag, u64), Tag>,
+    /// The oid of the last new object whose commit a client has seen acknowledged.
+    pub newest_object: Option<u64>,
     pub sent: BTreeMap<Tag, SentCommit>,
     /// Every record that a client has sent, by tag and oid.
     pub(super) records: BTreeMap<(Tag, u64), Object>,

@@ -195,7 +195,7 @@ pub enum Rule {
     ToldOfChanges,
     /// A sync after a pack names every removed object that the client may have in its cache.
     ToldOfTaken,
-    /// An object is missing only if a pack removed it or no client has stored it yet.
+    /// An object is missing only if a pack removed it, or no commit of it was acknowledged before the load.
     NotMissing,
 }
 

@@ -82,6 +82,8 @@ pub struct Options {
     pub clients: usize,
     /// Clients also use a stateless object, which they do not load.
     pub computed_values: bool,
+    /// Clients load objects that they have kept, and the new objects of other clients.
+    pub passed_oids: bool,
     /// Number of proxies. Most connections of clients go to them.
     pub proxies: usize,
     /// The proxies answer syncs from their feeds within this time.
@@ -295,6 +297,7 @@ impl Default for Options {
             older_version: false,
             clients: 4,
             computed_values: false,
+            passed_oids: false,
             proxies: 0,
             max_staleness_us: None,
             snapshot_reads_ms: None,
@@ -446,6 +449,11 @@ impl Options {
     /// Like `with_restores`, and the clock of one node jumps far.
     pub fn with_wrong_clock() -> Options {
         Options { wrong_clock: true, ..Options::with_restores() }
+    }
+
+    /// Like `with_proxies`, and clients load objects to which they have no reference.
+    pub fn with_passed_oids() -> Options {
+        Options { passed_oids: true, ..Options::with_proxies() }
     }
 
     /// Restores, and clients use a stateless object.
@@ -772,6 +780,7 @@ impl Options {
         let max_staleness_us = (seed % 11 < 3).then_some(10_000 << (seed % 11 * 3));
         Options {
             computed_values,
+            passed_oids: seed % 7 < 3,
             max_staleness_us,
             snapshot_reads_ms: (seed % 13 < 5).then_some(20 << (seed % 13 * 2)),
             ..options

@@ -427,8 +427,7 @@ impl Node {
                     epoch,
                     boot,
                     pools,
-                    told_generation: script.number(),
-                    still_cached: None,
+                    oldest_generation: script.number(),
                     proxy: None,
                 };
                 return self.says(from, Kind::Register(register));
@@ -437,7 +436,7 @@ impl Node {
             2 => Ask::NewOids(pb::NewOids { session, count: script.number() as u32 }),
             3 => Ask::FreeSession(pb::FreeSession { session }),
             4 => Ask::Pack(pb::Pack {}),
-            5 => Ask::Told(pb::Told { generation: script.number(), still_cached: None }),
+            5 => Ask::OldestConnection(pb::OldestConnection { generation: script.number() }),
             6 => Ask::Reserve(pb::Reserve {
                 session,
                 touched: Bytes::copy_from_slice(script.piece()),

@@ -11,7 +11,7 @@ use crate::shelf::INDEX;
 use crate::storage::task::{
     AMNESIAC, CONFIRMED, CURRENT, FIRST, FORKED, RECOVERING, REJOINING, generation_of,
 };
-use crate::storage::{lost_end, promise, reserve, synced};
+use crate::storage::{lost_end, promise, removed_oids, reserve, synced};
 
 /// What becomes of a file in a copy that is made a database of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,6 +37,7 @@ const FILES: &[(&str, InCopy, InRescue)] = &[
     (CURRENT, Dropped, Stays),
     (synced::SYNCED, Dropped, StaysWithItsDataFile),
     (INDEX, Dropped, Stays),
+    (removed_oids::FILE_NAME, Dropped, Stays),
     ("disputed-*.durus", Kept, Stays),
     ("displaced-*.durus", Kept, Stays),
     ("orphans", Kept, Stays),

@@ -232,8 +232,8 @@ mod tests {
         let ids = ids(&mut node);
         node.first_root(ids[0], 0);
         assert_eq!((node.sent(A), node.sent(B)), (b"K".to_vec(), vec![]));
-        // A session asks the master only once.
-        node.send(A, &load(0));
+        // A session asks only once who creates the root.
+        node.send_and_confirm(A, &load(0));
         assert_eq!((node.sent(A), node.asked()), (b"K".to_vec(), vec![]));
         node.first_root(ids[1], 11);
         assert_eq!(node.sent(B), b"", "not visible here yet");

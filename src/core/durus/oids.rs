@@ -7,11 +7,8 @@
 //! * a session that ended and had not used it;
 //! * blocks of earlier masterships that were not used up. Without this source, each election would waste a block.
 //!
-//! The caller says when holes may be used. They may not be used while an unknown session, on a node that has not
-//! registered, could hold the oid or still know the old object. The rest of earlier blocks may be used when all nodes
-//! have registered. If it was reserved before the last pack, it may include oids of dropped objects, and has to wait
-//! like holes. Oids of objects that an idle client still has in its cache are left out until that client has synced.
-//! While any client has not synced since the last pack, holes are used only if there are many.
+//! Holes and earlier blocks are used only when all nodes and proxies have registered, since an unknown session could
+//! hold any of them. The oids of removed objects are also held back while older connections live (`removals`).
 //!
 //! The oids that sessions hold survive a change of the master, because their nodes register them with the new one
 //! before any other request. A proxy counts like a node in all of this.
@@ -19,6 +16,7 @@
 //! Each mastership begins with a new pool. The pool does not know the file, and asks the caller whether an object
 //! exists. The caller may count appended transactions that are not committed yet, or not: both are correct.
 
+pub(super) mod removals;
 pub(super) mod unused;
 pub(super) mod unused_ranges;
 
@@ -27,14 +25,12 @@ use std::collections::{BTreeMap, VecDeque};
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
-use self::unused_ranges::{OidHoles, UnusedOidRanges};
-use crate::types::{BootId, NodeId, Oid};
+use self::removals::{Removals, take_lowest};
+use self::unused_ranges::InheritedOids;
+use crate::types::{BootId, Generation, NodeId, Oid};
 
 /// How many holes are tried for one oid.
 const HOLES_TRIED_PER_OID: usize = 1000;
-
-/// This many holes stay unused while a client has not synced since the last pack.
-const HOLES_HELD_BACK_UNTIL_SYNC: u64 = 4096;
 
 /// The node or proxy that a session belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -111,8 +107,8 @@ pub struct FileOidBounds {
     pub base_oids_end: Oid,
     /// Greater than every oid in the file.
     pub file_oids_end: Oid,
-    /// Greater than every oid of an object that a pack has dropped.
-    pub packed_oids_end: Oid,
+    /// The oids of all objects that packs have dropped.
+    pub removals: Removals,
 }
 
 /// The state when the mastership began. It shows whether a missing object once existed.
@@ -134,18 +130,8 @@ pub struct OidPool {
     returned_oids: RoaringTreemap,
     /// Used in a transaction of this mastership, visible or not.
     stored_oids: RoaringTreemap,
-    holes: OidHoles,
-    /// Oids that earlier masterships reserved and may not have given out. These may have belonged to objects that a
-    /// pack has dropped.
-    earlier: UnusedOidRanges,
-    /// Like `earlier`, but reserved after the last pack, so no dropped object had them.
-    leftovers_since_last_pack: UnusedOidRanges,
+    inherited: InheritedOids,
     are_all_hosts_registered: bool,
-    are_holes_usable: bool,
-    /// Removed objects that clients may still have in their caches, if some client has not synced since the last pack.
-    still_cached_oids: Option<RoaringTreemap>,
-    /// The oids in `cached` that were skipped when they would have been given out.
-    skipped_cached_oids: RoaringTreemap,
     bounds_at_epoch_start: OidBoundsAtEpochStart,
     /// Taken for a request that could not be granted completely. They are given out next.
     oids_to_grant_next: VecDeque<Oid>,
@@ -157,13 +143,7 @@ impl OidPool {
     /// A pool without blocks. Oids below `issued_end` were given out before, or belong to a block that will be added.
     pub fn new(base: FileOidBounds, issued_end: Oid) -> OidPool {
         OidPool {
-            holes: OidHoles::new(base.base_holes.clone().unwrap_or_default()),
-            earlier: UnusedOidRanges::new(&base, Oid(0), base.packed_oids_end.min(issued_end)),
-            leftovers_since_last_pack: UnusedOidRanges::new(
-                &base,
-                base.packed_oids_end,
-                issued_end,
-            ),
+            inherited: InheritedOids::new(&base, issued_end),
             bounds_at_epoch_start: OidBoundsAtEpochStart {
                 base_holes: base.base_holes,
                 base_oids_end: base.base_oids_end,
@@ -178,8 +158,7 @@ impl OidPool {
     pub fn add_block(&mut self, from: Oid, below: Oid) {
         let above = self.blocks.back().is_none_or(|(_, limit)| *limit <= from);
         assert!(above && from <= below, "block {from} to {below} after {:?}", self.blocks.back());
-        self.earlier.remove_oids_from(from);
-        self.leftovers_since_last_pack.remove_oids_from(from);
+        self.inherited.remove_oids_from(from);
         self.blocks.push_back((from, below));
     }
 
@@ -188,38 +167,19 @@ impl OidPool {
         self.blocks.iter().map(|(from, below)| below.0 - from.0).sum()
     }
 
-    /// Number of unused oids of earlier masterships, some of which sessions may hold. `soon`: include those that may
-    /// not be given out yet.
-    pub fn leftover_oid_count(&self, soon: bool) -> u64 {
-        let file_end = self.bounds_at_epoch_start.file_oids_end;
-        let left = |usable: bool, ranges: &UnusedOidRanges| {
-            if usable || soon { ranges.count_oids_above(file_end) } else { 0 }
-        };
-        left(self.are_all_hosts_registered, &self.leftovers_since_last_pack)
-            + left(self.are_holes_usable, &self.earlier)
+    /// Number of unused oids that earlier masterships have left above the file's objects. Sessions may hold some.
+    pub fn leftover_oid_count(&self) -> u64 {
+        self.inherited.count_oids_from(self.bounds_at_epoch_start.file_oids_end)
     }
 
-    /// Sets which sources may be used. `are_all_hosts_registered`: the oids of all sessions in the cluster are known.
-    /// `holes`: it is also known which removed objects their clients may still have.
-    pub fn set_usable_sources(&mut self, is_everybody_known: bool, holes: bool) {
-        self.are_all_hosts_registered = is_everybody_known;
-        self.are_holes_usable = holes;
-    }
-
-    /// Sets the only removed objects that clients may still have. None means that all were told of the last pack.
-    pub fn set_still_cached_oids(&mut self, cached: Option<RoaringTreemap>) {
-        let still = cached.as_ref().map_or_default(|cached| &self.skipped_cached_oids & cached);
-        self.holes.give_back(&self.skipped_cached_oids - &still);
-        self.skipped_cached_oids = still;
-        self.still_cached_oids = cached;
+    /// Sets the generation in which the cluster's oldest connection began. None: a node or proxy has not registered.
+    pub fn set_oldest_connection(&mut self, began_in: Option<Generation>) {
+        self.are_all_hosts_registered = began_in.is_some();
+        began_in.inspect(|began_in| self.inherited.release_removals_up_to(*began_in));
     }
 
     pub fn are_all_hosts_registered(&self) -> bool {
         self.are_all_hosts_registered
-    }
-
-    pub fn are_holes_usable(&self) -> bool {
-        self.are_holes_usable
     }
 
     /// Whether this process of the node has registered.
@@ -321,7 +281,7 @@ impl OidPool {
     }
 
     /// Gives `count` oids to a session, for its request `id`. Sources in this order: the root's oid if there is no root
-    /// and no session holds it, holes, oids given back, earlier blocks, the present blocks.
+    /// and no session holds it, holes, oids given back, the other inherited oids, the present blocks.
     pub fn allocate(
         &mut self,
         key: SessionKey,
@@ -370,26 +330,16 @@ impl OidPool {
                 return Some(oid);
             }
         }
-        // Many holes may have been used under earlier masters. The next request continues after these.
-        for _ in 0..HOLES_TRIED_PER_OID {
-            let Some(oid) = self.take_reusable_oid(OidPool::take_hole) else { break };
-            if self.is_oid_free(oid, exists) {
-                self.returned_oids.remove(oid.0);
-                return Some(oid);
-            }
+        if let Some(oid) = self.take_inherited_oid(InheritedOids::take_hole, exists) {
+            return Some(oid);
         }
-        while let Some(oid) = self.returned_oids.min().map(Oid) {
-            self.returned_oids.remove(oid.0);
+        while let Some(oid) = take_lowest(&mut self.returned_oids) {
             if self.is_oid_free(oid, exists) {
                 return Some(oid);
             }
         }
-        for _ in 0..HOLES_TRIED_PER_OID {
-            let Some(oid) = self.take_leftover_oid() else { break };
-            if self.is_oid_free(oid, exists) {
-                self.returned_oids.remove(oid.0);
-                return Some(oid);
-            }
+        if let Some(oid) = self.take_inherited_oid(InheritedOids::take_other, exists) {
+            return Some(oid);
         }
         while let Some((from, below)) = self.blocks.front_mut() {
             if from == below {
@@ -405,33 +355,23 @@ impl OidPool {
         None
     }
 
-    /// The next usable oid from a source that may contain oids of removed objects.
-    fn take_reusable_oid(&mut self, source: fn(&mut OidPool) -> Option<Oid>) -> Option<Oid> {
-        if !self.are_holes_usable {
+    fn take_inherited_oid(
+        &mut self,
+        take: fn(&mut InheritedOids) -> Option<Oid>,
+        exists: ExistsFn<'_>,
+    ) -> Option<Oid> {
+        if !self.are_all_hosts_registered {
             return None;
         }
-        loop {
-            let oid = source(self)?;
-            if self.still_cached_oids.as_ref().is_none_or(|cached| !cached.contains(oid.0)) {
+        // Many may have been used under earlier masters. The next request continues after these.
+        for _ in 0..HOLES_TRIED_PER_OID {
+            let oid = take(&mut self.inherited)?;
+            if self.is_oid_free(oid, exists) {
+                self.returned_oids.remove(oid.0);
                 return Some(oid);
             }
-            self.skipped_cached_oids.insert(oid.0);
         }
-    }
-
-    fn take_hole(&mut self) -> Option<Oid> {
-        if self.still_cached_oids.is_some() && self.holes.count() <= HOLES_HELD_BACK_UNTIL_SYNC {
-            return None;
-        }
-        self.holes.take_next_hole()
-    }
-
-    fn take_leftover_oid(&mut self) -> Option<Oid> {
-        let earlier = self.take_reusable_oid(|pool| pool.earlier.take_next_oid());
-        if earlier.is_some() || !self.are_all_hosts_registered {
-            return earlier;
-        }
-        self.leftovers_since_last_pack.take_next_oid()
+        None
     }
 
     fn is_oid_free(&self, oid: Oid, exists: ExistsFn<'_>) -> bool {

@@ -7,7 +7,6 @@ use packmaster_proto::replication::Arrival;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
-use super::caches::still_cached::RemovedOidsStillCached;
 use super::sessions::node::UncommittedTail;
 use super::turns::{ClientThread, TurnRequest};
 use super::waits::ClientName;
@@ -44,10 +43,8 @@ pub enum RequestToMaster {
     FreeSession { session: u64 },
     /// A client requests a pack.
     Pack,
-    /// Every session of this node has been told which objects the packs up to this generation removed.
-    PackSeen(Generation),
-    /// Some sessions have not been told of the last pack, but their clients have only these of the removed objects.
-    StillCached(RemovedOidsStillCached),
+    /// Every connection of this node or proxy began in this generation or later, and so will all future ones.
+    OldestConnection(Generation),
 }
 
 /// A client's commit, as its node sends it to the master.

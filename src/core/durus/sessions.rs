@@ -23,6 +23,9 @@
 //! take the rest for the answer to its next command. So it is not sent the rest. Stock clients greet with `V`, and wait
 //! for each answer before their next command. All other clients get every answer.
 //!
+//! **Missing objects.** A client may have the oid of a new object from another client. So the status `K` is sent only
+//! after a sync round that began after the command. If the object has appeared by then, the answer is a conflict.
+//!
 //! **Damage.** If the data for a command is damaged on this node's disk, only this session waits until it is repaired.
 //!
 //! **Reads from the disk.** Data that is not in memory is read by another thread, and only this session waits for it.
@@ -59,8 +62,9 @@ use self::stage::Waiters;
 use self::sync_rounds::{CommittedSeqWaiter, SyncRounds};
 use self::wait_state::{CommitInFlight, WaitState};
 use super::activity::{ActivityCounters, RecentCommitLatency, RecentOutcomeCounts};
+use super::caches::generation_counts::GenerationCounts;
 use super::caches::invalidations::ChangeLog;
-use super::caches::still_cached::{RemovedOidCacheScan, RemovedOidsStillCached};
+use super::caches::positions::TxStamp;
 use super::limits::{Limits, ListenerPolicy};
 use super::progress::TransferProgress;
 use super::reads::snapshots::SnapshotLosses;
@@ -90,12 +94,12 @@ pub struct Sessions {
     pub(super) snapshot_losses: SnapshotLosses,
     pub(super) open_connection_count: usize,
     pub(super) change_log: ChangeLog,
-    /// Number of open sessions by the generation up to which their clients know the removed objects.
-    pub(super) generation_counts: BTreeMap<Generation, usize>,
-    pub(super) generation_reported_as_seen: Generation,
-    /// The search for removed objects that clients still have, and the result of the last one.
-    pub(super) survey: Option<RemovedOidCacheScan>,
-    pub(super) removed_oids_still_cached: Option<RemovedOidsStillCached>,
+    pub(super) newest_transaction: TxStamp,
+    /// The open sessions, by the generation up to which their clients were told of removed objects.
+    pub(super) known_generations: GenerationCounts,
+    /// The open sessions, by the generation in which they began.
+    pub(super) first_generations: GenerationCounts,
+    pub(super) reported_oldest_generation: Generation,
     pub(super) last_id: u64,
     sync_rounds: SyncRounds,
     /// Syncs that begin when the commit of another session is decided, oldest first.
@@ -156,7 +160,7 @@ impl Sessions {
             boot,
             transfer_progress: TransferProgress::default(),
             change_log: ChangeLog::new(applied, generation),
-            generation_reported_as_seen: generation,
+            reported_oldest_generation: generation,
             ..Sessions::default()
         }
     }
@@ -178,11 +182,16 @@ impl Sessions {
         }
         let mut session = Session::new(access, now, &self.change_log);
         session.contention.on_cache_invalidated(self.last_collision, now);
-        *self.generation_counts.entry(session.invalid.known_generation()).or_default() += 1;
+        self.add_open_session(conn, session);
+        self.request_committed_seq(CommittedSeqWaiter::Start(conn), out);
+    }
+
+    fn add_open_session(&mut self, conn: ConnId, session: Session) {
+        self.known_generations.add(session.invalid.known_generation());
+        self.first_generations.add(session.first_generation);
         let before = self.sessions.insert(conn, session);
         assert!(before.is_none(), "connection {conn} opened twice");
         self.open_connection_count += 1;
-        self.request_committed_seq(CommittedSeqWaiter::Start(conn), out);
     }
 
     /// The client has closed its sending side. The session answers all complete commands and then ends; an incomplete
@@ -278,7 +287,7 @@ impl Sessions {
     pub fn deadline(&self) -> Option<u64> {
         let timer = self.waiters.next_timeout().map(|(due_us, _)| due_us);
         let delayed = self.delayed_syncs.first().map(|sync| sync.due_us);
-        let at_once = (self.survey.is_some() || self.sync_rounds.is_next_due()).then_some(0);
+        let at_once = self.sync_rounds.is_next_due().then_some(0);
         [timer, delayed, at_once].into_iter().flatten().min()
     }
 
@@ -298,10 +307,9 @@ impl Sessions {
         self.waiters.next_visible(Seq(0)).is_some()
     }
 
-    /// Closes clients that stalled and sessions that waited too long, and continues the survey after a pack.
+    /// Closes clients that stalled and sessions that waited too long.
     pub fn tick(&mut self, now: Now, out: &mut Vec<SessionAction>) {
         self.count_memory_waits(now);
-        self.continue_removed_oid_scan(out);
         self.resume_delayed_syncs(now, out);
         self.send_shared_sync_request(out);
         if std::mem::take(&mut self.must_request_turns_again) {
@@ -389,21 +397,21 @@ impl Sessions {
         let Some(session) = open_session_mut(&mut self.sessions, conn) else { return };
         session.is_closed = true;
         session.buffer = BytesMut::new();
-        let generation = session.invalid.known_generation();
+        self.known_generations.remove(session.invalid.known_generation());
+        self.first_generations.remove(session.first_generation);
         // If the commit is visible, only its client would have waited for the acknowledgement.
         let awaits_outcome =
             session.stage.commit().is_some_and(|commit| commit.seq.is_none() || commit.is_settled);
         self.release_turn(conn, out);
         self.update_timeout_and_memory(conn);
         self.open_connection_count -= 1;
-        self.uncount_session_at(generation);
         if self.open_connection_count == 0 {
             self.change_log.clear();
         }
         if !awaits_outcome {
             self.remove_closed_session(conn, out);
         }
-        self.report_pack_seen_to_master(out);
+        self.on_oldest_generations_changed(out);
     }
 
     pub fn newest_visible_seq(&self) -> Seq {
@@ -439,9 +447,7 @@ impl Sessions {
     pub fn reset_to_position(&mut self, applied: Seq, generation: Generation) {
         assert!(self.sessions.is_empty(), "there are sessions from before");
         self.change_log = ChangeLog::new(applied, generation);
-        self.generation_reported_as_seen = generation;
-        self.survey = None;
-        self.removed_oids_still_cached = None;
+        self.reported_oldest_generation = generation;
     }
 
     /// Panics if the state breaks a rule that the code relies on.

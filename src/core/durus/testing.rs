@@ -49,6 +49,10 @@ impl CommittedStateView for Store {
         Ok(records.map(|records| records.get(&oid).cloned()))
     }
 
+    fn load_removals_since(&self, position: ClientPosition) -> Result<Option<Bytes>, ReadError> {
+        Ok(Some(removal_record(Some([position.generation.0].into()))))
+    }
+
     fn visible_seq(&self) -> Seq {
         self.applied
     }
@@ -319,6 +323,16 @@ impl Node {
         }) {
             let SessionAction::Ask { id, .. } = self.out.remove(at) else { unreachable!() };
             self.synced(id, self.store.applied.0);
+        }
+    }
+
+    /// Sends loads of which some are of missing objects, and lets them finish.
+    pub(crate) fn send_and_confirm(&mut self, conn: ConnId, bytes: &[u8]) {
+        self.send(conn, bytes);
+        self.sync_all();
+        while self.sessions.has_queued_work() {
+            self.run_queued_work();
+            self.sync_all();
         }
     }
 

@@ -59,6 +59,7 @@ use crate::node::handlers::{file_check, generations, indexer, reconstruct, repai
 use crate::node::router::Core;
 use crate::node::state::loss_signs::LossSigns;
 use crate::node::state::missing_commits::{self, MissingCommits};
+use crate::node::state::pack_history::PackHistory;
 use crate::node::state::{
     Consensus, Context, LocalFile, Peers, Setup, UnreportedCutTails, Voter, read_earlier_losses,
 };
@@ -293,6 +294,7 @@ fn assemble_core(
         file.enable_space_checks();
     }
     let loss_signs = LossSigns::read(&*setup.disk)?;
+    let pack_history = PackHistory::read(&*setup.disk, file.shelf());
     Ok(Core {
         last_step_cost: StepCostCounters::default(),
         role: Role::None,
@@ -323,6 +325,7 @@ fn assemble_core(
             unreported_cut_tails,
             loss_signs,
             missing_commits,
+            pack_history,
             memory: Default::default(),
             damage: Default::default(),
             members: Default::default(),

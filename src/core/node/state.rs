@@ -30,6 +30,7 @@ pub mod loss_signs;
 pub mod members;
 pub mod memory;
 pub mod missing_commits;
+pub mod pack_history;
 pub mod peers;
 pub mod readers;
 pub mod setup;

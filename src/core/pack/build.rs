@@ -22,16 +22,14 @@ use super::{
     RunBoth, STEP_BYTES, scale_progress,
 };
 use crate::shelf::{
-    self, DamageMap, OffsetMapLayout, OidMap, OpenedShelf, PREFIX, ShelfLoader, SlotValueGenerator,
-    TxMeta,
+    self, DamageMap, MAP_SLOTS_MAX, OffsetMapLayout, OidMap, OpenedShelf, PREFIX, ShelfLoader,
+    SlotValueGenerator, TxMeta,
 };
 use crate::storage::table_file::DataFileIdentity;
 use crate::storage::task::CURRENT;
 use crate::storage::{Disk, DiskFile};
 use crate::types::{Chain, CommitId, Generation, Oid, Seq, Tip};
 
-/// Greatest number of slots in an offset map: 16 to 32 GiB.
-const MAP_SLOTS_MAX: u64 = 1 << 32;
 const BASE_LENGTH_OFFSET: u64 = 8;
 const FIRST_RECORD_OFFSET: u64 = 16;
 

@@ -14,7 +14,9 @@ use roaring::RoaringTreemap;
 
 use super::CacheStatus;
 use super::ahead::FetchAheadPlanner;
-use crate::durus::{CommittedStateView, ReadError, UncommittedTail};
+use crate::durus::{
+    ClientPosition, CommittedStateView, REMOVAL_MARKER_OID, ReadError, UncommittedTail,
+};
 use crate::types::{Chain, CommitId, Generation, Oid, Seq};
 
 /// Memory overhead of one cache entry in bytes, in addition to its record.
@@ -99,7 +101,7 @@ impl ProxyRecordCache {
             let current = *current || mutant!(CacheTakesReplaced);
             let bytes = entry_memory_bytes(record);
             let fits = bytes <= self.bytes_max / CACHE_TO_RECORD_RATIO_MIN;
-            if current && fits && !record.is_empty() {
+            if current && fits && !record.is_empty() && *oid != REMOVAL_MARKER_OID {
                 self.used_bytes += bytes;
                 // A copy, since the record is a part of the link's buffer and would keep all of it.
                 let before =
@@ -188,6 +190,12 @@ impl CommittedStateView for SessionCacheView<'_> {
         } else {
             self.record_from_load_answer(oid, |_| true).map(Some)
         }
+    }
+
+    fn load_removals_since(&self, _: ClientPosition) -> Result<Option<Bytes>, ReadError> {
+        let answer = self.load_answer.and_then(|answer| answer.objects.get(&REMOVAL_MARKER_OID));
+        let record = &answer.ok_or(ReadError::NotCached)?.record;
+        Ok((!record.is_empty()).then(|| record.clone()))
     }
 
     fn visible_seq(&self) -> Seq {

@@ -340,8 +340,7 @@ impl Proxy {
             epoch: epoch.0,
             boot: id.0,
             pools: pools.map(|(session, oids)| wire::put_pool(session, oids)).collect(),
-            told_generation: sessions.generation_known_to_clients().0,
-            still_cached: sessions.removed_oids_still_cached().map(requests::put_still_cached),
+            oldest_generation: sessions.oldest_connection_generation().0,
             proxy: Some(replication::Enrollment {
                 incarnation: self.incarnation,
                 enrolled: *index,
@@ -452,6 +451,9 @@ impl Proxy {
         }
         position.chain = Chain::from_slice(&feed.chain);
         self.last_seen = feed.last.or(self.last_seen);
+        if let Some(last) = &feed.last {
+            sessions.set_newest_transaction(last.into());
+        }
         position.acknowledgeable_seq = position.acknowledgeable_seq.max(Seq(feed.acknowledged_seq));
         if let Some(packed) = feed.packed {
             let generation = Generation(packed.generation);

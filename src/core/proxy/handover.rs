@@ -15,14 +15,15 @@ use super::cache::FeedPosition;
 use super::{Proxy, ProxyLifecycle, Setup};
 use crate::delays::HANDOVER_PATIENCE_MS;
 use crate::durus::{
-    ListenerPolicy, RequestToMaster, SavedReferences, SavedSessions, SavedThreads,
+    ListenerPolicy, RequestToMaster, SavedPositions, SavedReferences, SavedSessions, SavedThreads,
     SavedWaitingCommands,
 };
 use crate::node::{Action, Input};
 use crate::types::{BootId, Chain, CommitId, ConnId, Epoch, Generation, Now, Oid, Seq};
 
 /// The format version of what [`Proxy::save`] returns: `SavedProxy`, `SavedProxyExtension`, `SavedReferences`,
-/// `SavedThreads` and `KnownVoters` in the encoding of postcard. A handover needs the same format in both processes.
+/// `SavedThreads`, `KnownVoters` and `SavedPositions` in the encoding of postcard. A handover needs the same format in
+/// both processes. Release 0.9.0 neither writes nor reads the last part.
 pub const SAVED_FORMAT: u32 = 1;
 /// The wait for answers ends early if clients send more than this many bytes meanwhile.
 const HELD_INPUT_BYTES_MAX: usize = 256 << 20;
@@ -113,6 +114,7 @@ impl Proxy {
         let (cluster_id, epoch) = self.nodes.cluster_id_and_epoch();
         let references = own.sessions.save_references();
         let threads = own.sessions.save_client_threads();
+        let positions = own.sessions.save_positions();
         let saved = SavedProxy {
             id: own.id,
             enrollment_index: own.index,
@@ -127,8 +129,8 @@ impl Proxy {
             sessions: own.sessions.save(),
             unread_client_input,
         };
-        let bytes =
-            postcard::to_vec(&(&saved, extension, references, threads, self.nodes.known_voters()));
+        let voters = self.nodes.known_voters();
+        let bytes = postcard::to_vec(&(&saved, extension, references, threads, voters, positions));
         Ok((bytes.expect("writing to memory"), saved.unread_client_input.into_keys().collect()))
     }
 
@@ -154,8 +156,9 @@ impl Proxy {
     pub fn restore(setup: Setup, saved: &[u8]) -> Result<Proxy, HandoverError> {
         type Parts<Voters> =
             (SavedProxy, SavedProxyExtension, SavedReferences, SavedThreads, Voters);
-        let (saved, extension, references, threads, voters): Parts<_> =
-            postcard::from_bytes(saved).map_err(|_| HandoverError::Invalid)?;
+        let ((saved, extension, references, threads, voters), rest): (Parts<_>, _) =
+            postcard::take_from_bytes(saved).map_err(|_| HandoverError::Invalid)?;
+        let positions: SavedPositions = postcard::from_bytes(rest).unwrap_or_default();
         let mut proxy = Proxy::new(Setup { id: saved.id, ..setup });
         proxy.nodes.set_known_voters(voters);
         proxy.incarnation = saved.incarnation;
@@ -177,7 +180,7 @@ impl Proxy {
         own.index = saved.enrollment_index;
         own.feed_position = (saved.generation > Generation(0)).then_some(position);
         own.oid_pool.restore(saved.free_oids, saved.lent_oids_by_session);
-        own.sessions.restore(saved.sessions);
+        own.sessions.restore(saved.sessions, positions);
         own.sessions.restore_references(references);
         own.sessions.restore_client_threads(threads);
         for (id, ended) in extension.pending_master_notices {

@@ -186,6 +186,7 @@ pub fn task(work: &DiskTask) -> String {
             let places: Vec<u64> = mend.blocks.iter().map(|(at, _)| *at).collect();
             format!("repair blocks at {places:?}")
         }
+        DiskTask::NotePackHistory(_) => "note what packs have removed".into(),
         DiskTask::NoteMissingCommits(_) => "note what is known of missing commits".into(),
         DiskTask::NoteLoss(loss) => format!("note a loss in a file that ended at {}", loss.end),
         DiskTask::ResetSynced { generation, offset }

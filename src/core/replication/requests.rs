@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 use super::wire::{self, WireError};
 use crate::durus::waits::decode_client_name;
 use crate::durus::{
-    Announcement, ClientThread, CommitForm, ForwardedCommit, MasterAnswer, RemovedOidsStillCached,
-    RequestToMaster, TurnGrant, TurnKind, TurnRequest, TurnScope, UncommittedTail,
+    Announcement, ClientThread, CommitForm, ForwardedCommit, MasterAnswer, RequestToMaster,
+    TurnGrant, TurnKind, TurnRequest, TurnScope, UncommittedTail,
 };
 use crate::shelf::TxDraft;
 use crate::types::{BootId, Epoch, Generation, Oid, Seq};
@@ -91,11 +91,8 @@ pub(crate) fn encode_request(request: RequestEnvelope) -> pb::ClientRequest {
         RequestToMaster::FirstRoot { session } => PbAsk::FirstRoot(pb::FirstRoot { session }),
         RequestToMaster::FreeSession { session } => PbAsk::FreeSession(pb::FreeSession { session }),
         RequestToMaster::Pack => PbAsk::Pack(pb::Pack {}),
-        RequestToMaster::PackSeen(generation) => {
-            PbAsk::Told(pb::Told { generation: generation.0, still_cached: None })
-        }
-        RequestToMaster::StillCached(cached) => {
-            PbAsk::Told(pb::Told { generation: 0, still_cached: Some(put_still_cached(&cached)) })
+        RequestToMaster::OldestConnection(generation) => {
+            PbAsk::OldestConnection(pb::OldestConnection { generation: generation.0 })
         }
     };
     pb::ClientRequest { epoch: epoch.0, boot: boot.0, incarnation, id, ask: Some(ask) }
@@ -143,15 +140,6 @@ pub(crate) fn decode_oid_set(bytes: &[u8]) -> Result<RoaringTreemap, WireError> 
     RoaringTreemap::deserialize_from(bytes).map_err(|error| WireError::Oids(error.to_string()))
 }
 
-pub(crate) fn put_still_cached(cached: &RemovedOidsStillCached) -> pb::StillCached {
-    pb::StillCached { generation: cached.generation.0, oids: encode_oid_set(&cached.oids) }
-}
-
-pub(crate) fn still_cached(cached: &pb::StillCached) -> Result<RemovedOidsStillCached, WireError> {
-    let oids = decode_oid_set(&cached.oids)?;
-    Ok(RemovedOidsStillCached { generation: Generation(cached.generation), oids })
-}
-
 pub fn decode_request(request: pb::ClientRequest) -> Result<RequestEnvelope, WireError> {
     let pb::ClientRequest { epoch, boot, incarnation, id, ask } = request;
     let ask = match ask.ok_or(WireError::Missing("the content of a request"))? {
@@ -183,10 +171,9 @@ pub fn decode_request(request: pb::ClientRequest) -> Result<RequestEnvelope, Wir
         PbAsk::FirstRoot(wanted) => RequestToMaster::FirstRoot { session: wanted.session },
         PbAsk::FreeSession(gone) => RequestToMaster::FreeSession { session: gone.session },
         PbAsk::Pack(_) => RequestToMaster::Pack,
-        PbAsk::Told(pb::Told { still_cached: Some(cached), .. }) => {
-            RequestToMaster::StillCached(still_cached(&cached)?)
+        PbAsk::OldestConnection(oldest) => {
+            RequestToMaster::OldestConnection(Generation(oldest.generation))
         }
-        PbAsk::Told(seen) => RequestToMaster::PackSeen(Generation(seen.generation)),
     };
     Ok(RequestEnvelope { epoch: Epoch(epoch), boot: BootId(boot), incarnation, id, ask })
 }
@@ -390,11 +377,7 @@ mod tests {
             RequestToMaster::FirstRoot { session: 1 },
             RequestToMaster::FreeSession { session: 1 },
             RequestToMaster::Pack,
-            RequestToMaster::PackSeen(Generation(3)),
-            RequestToMaster::StillCached(RemovedOidsStillCached {
-                generation: Generation(3),
-                oids: [4, 5].into(),
-            }),
+            RequestToMaster::OldestConnection(Generation(3)),
         ];
         let (epoch, boot) = (Epoch(1), BootId(2));
         for (id, ask) in (0..).zip(asks) {

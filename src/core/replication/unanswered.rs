@@ -286,8 +286,7 @@ fn is_request_still_needed(id: u64, ask: &RequestToMaster, sessions: &Sessions) 
         | RequestToMaster::Turn(_)
         | RequestToMaster::FirstRoot { .. } => sessions.is_request_outstanding(id),
         RequestToMaster::FreeSession { .. }
-        | RequestToMaster::PackSeen(_)
-        | RequestToMaster::StillCached(_)
+        | RequestToMaster::OldestConnection(_)
         | RequestToMaster::Release { .. }
         | RequestToMaster::AwaitsRoom { .. }
         | RequestToMaster::Arriving { .. }

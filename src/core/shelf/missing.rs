@@ -65,7 +65,7 @@ fn last_transaction_by(shelf: &Shelf, end: &TransactionEnd) -> Result<Transactio
 }
 
 /// The last transaction up to `newest` for which `is_early` holds, or else the seal. Usually that is `newest` itself.
-fn last_transaction(
+pub(crate) fn last_transaction(
     shelf: &Shelf,
     newest: Seq,
     is_early: impl Fn(&TxMeta) -> bool,
@@ -92,4 +92,4 @@ fn last_transaction(
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

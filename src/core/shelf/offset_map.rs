@@ -24,6 +24,8 @@ use crate::types::Oid;
 /// Length of the map's head, which is three numbers of 8 bytes: length of what follows, bytes per slot, number of
 /// slots.
 pub(crate) const MAP_HEAD: usize = 24;
+/// Greatest number of slots in an offset map that is written: 16 to 32 GiB.
+pub const MAP_SLOTS_MAX: u64 = 1 << 32;
 
 /// Greatest number of bytes of slots that share a checksum.
 const CHECKSUM_BLOCK_BYTES: usize = 4096;

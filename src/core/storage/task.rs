@@ -10,15 +10,15 @@ use std::iter::Peekable;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use packmaster_proto::control::LostEnd;
+use packmaster_proto::control::{LostEnd, StoredPackHistory};
 use serde::{Deserialize, Serialize};
 
 use super::block_repair::{self, BlockPatch, RepairOutcome};
 use super::loss::{self, LossBound};
 use super::synced::NoteWriter;
 use super::{
-    Disk, DiskError, DiskFile, DiskVerb, disk_space, file_check, lost_end, promise, reserve,
-    synced, waiting_tasks, whole,
+    Disk, DiskError, DiskFile, DiskVerb, disk_space, file_check, lost_end, promise, removed_oids,
+    reserve, synced, waiting_tasks, whole,
 };
 use crate::types::{Chain, Epoch, Generation};
 
@@ -156,6 +156,8 @@ pub enum DiskTask {
     NoteLoss(LossBound),
     /// Records what a single node knows of missing commits; see `lost_end`.
     NoteMissingCommits(Box<LostEnd>),
+    /// Records what packs have removed; see `removed_oids`. Never fails, and is not durable.
+    NotePackHistory(Box<StoredPackHistory>),
     /// Records how far a file that becomes the current one is durable; see `synced`.
     ResetSynced {
         /// The generation of the data file.
@@ -479,6 +481,7 @@ fn perform_non_append_task(disk: &dyn Disk, task: DiskTask) -> Result<DiskTaskRe
             whole::retry_if_removed(|| synced::write(disk, generation, offset))?;
         }
         DiskTask::NoteMissingCommits(record) => lost_end::write(disk, &record)?,
+        DiskTask::NotePackHistory(history) => removed_oids::write(disk, &history),
         DiskTask::RaiseSynced { generation, offset } => {
             whole::retry_if_removed(|| synced::raise(disk, generation, offset))?;
         }

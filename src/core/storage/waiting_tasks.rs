@@ -17,6 +17,7 @@ fn may_be_passed(task: &DiskTask) -> bool {
         | DiskTask::Promise { .. }
         | DiskTask::NoteLoss(_)
         | DiskTask::NoteMissingCommits(_)
+        | DiskTask::NotePackHistory(_)
         | DiskTask::ResetSynced { .. }
         | DiskTask::RaiseSynced { .. }
         | DiskTask::LookAtNames(_)

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use packmaster_core::shelf;
 use packmaster_core::shelf::{
-    OffsetMapLayout, OidMap, PREFIX, Reader, SealInfo, SlotValueGenerator, TransactionKind, TxMeta,
+    MAP_SLOTS_MAX, OffsetMapLayout, OidMap, PREFIX, Reader, SealInfo, SlotValueGenerator,
+    TransactionKind, TxMeta,
 };
 use packmaster_core::storage::{Disk, DiskError, DiskFile};
 use packmaster_core::types::{Chain, CommitId, Generation, Oid, Seq};
@@ -18,8 +19,6 @@ type Result<T> = std::result::Result<T, DiskError>;
 
 /// Bytes that are written or hashed at a time.
 const CHUNK_BYTES: usize = 1 << 20;
-/// Greatest number of slots in an offset map, as for a pack.
-const MAP_SLOTS_MAX: u64 = 1 << 32;
 
 impl SalvagedFileContent {
     /// Writes the file `name` durably, and returns its base hash. It is a plain file if the source is one.

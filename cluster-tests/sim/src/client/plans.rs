@@ -23,6 +23,8 @@ pub(super) enum Plan {
     // A stock client can store a reference to an object without loading that.
     Link { entry: u64, to: usize },
     Look,
+    // Loads an object to which the client may have no reference.
+    Recall { oid: u64 },
     Rows(RowTask),
     Tree(TreeTask),
     Read { counter: usize },
@@ -166,6 +168,7 @@ impl Client {
                 self.put(root.refs[counter], value_of(&before) + 1, Vec::new());
             }
             Plan::ChangeSource { invalidates } => self.change_source(&root, invalidates)?,
+            Plan::Recall { oid } => _ = self.get(oid)?,
             Plan::Read { counter } => _ = self.get(root.refs[counter])?,
             Plan::Rows(task) => self.work_out_rows(&root, task)?,
             Plan::Tree(task) => self.work_out_tree(&root, task)?,

@@ -141,7 +141,7 @@ pub(super) fn check(
             SessionEventKind::Invalid { .. } => judged.invalid_loads += 1,
             SessionEventKind::Missing { oid } => {
                 judged.missing_loads += 1;
-                view.missing(*oid)?;
+                view.missing(*oid, acknowledged.before(event.asked, None))?;
             }
             SessionEventKind::Commit(commit)
                 if matches!(commit.outcome, Outcome::Acknowledged | Outcome::Alone) =>
@@ -289,9 +289,11 @@ impl SessionChecker<'_> {
         Ok(())
     }
 
-    fn missing(&mut self, oid: Oid) -> Result<(), Violation> {
-        if self.past.always_there(oid, self.floor) {
-            let (name, floor) = (&self.session.name, self.floor);
+    /// `acknowledged`: the newest seq that any client was told of before the load.
+    fn missing(&mut self, oid: Oid, acknowledged: u64) -> Result<(), Violation> {
+        let floor = self.floor.max(acknowledged);
+        if self.past.always_there(oid, floor) {
+            let name = &self.session.name;
             let what =
                 format!("{name} found no oid {oid}, which exists since seq {floor} or earlier");
             return broken(Rule::NotMissing, what);

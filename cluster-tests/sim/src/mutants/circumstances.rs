@@ -138,12 +138,6 @@ pub fn options_for(mutant: Mutant) -> Options {
             favour: vec![(weight::PACK, 150), (weight::LOSSY, 60), (weight::CUT, 60)],
             ..usual
         },
-        M::HolesBeforeTold => Options {
-            clients: 8,
-            every_us: Some(150_000),
-            favour: vec![(weight::PACK, 60), (weight::PROMOTE, 30)],
-            ..usual
-        },
         M::LateStartTaken | M::LatePromoteTaken => Options {
             clients: 1,
             every_us: Some(100_000),

@@ -309,10 +309,18 @@ impl World {
                 self.disconnected(client);
             }
             Some(bytes) => {
+                let missing_loads = self.book.missing_loads;
+                let awaited_oids = self.clients[client].awaits_oids();
                 let answered = self.clients[client].received(&bytes, &mut self.book);
+                if self.book.missing_loads > missing_loads {
+                    self.count("load of a missing object");
+                }
                 let answered = answered
                     .unwrap_or_else(|why| panic!("client c{}: {why}", self.clients[client].id));
                 self.check_oids(client);
+                if awaited_oids {
+                    self.check_kept_objects(client);
+                }
                 if answered && let Some(pace) = &mut self.clients[client].pace {
                     pace.waits_us.push(self.now - pace.asked_us);
                     let after = self.rng.delay(20, 2000);
@@ -329,24 +337,38 @@ impl World {
         }
     }
 
+    fn has_live_session(&self, client: usize) -> bool {
+        self.clients[client].connection.as_ref().is_some_and(|connection| {
+            if let Some(proxy) = connection.node.checked_sub(self.hosts.len()) {
+                return self.lives_in_proxy(proxy, connection.conn);
+            }
+            let process = self.hosts[connection.node].process.as_ref();
+            process.is_some_and(|process| process.conns.contains_key(&connection.conn))
+        })
+    }
+
     /// Checks that no two live sessions were given the same oid.
     fn check_oids(&self, client: usize) {
-        let is_alive = |client: usize| {
-            self.clients[client].connection.as_ref().is_some_and(|connection| {
-                if let Some(proxy) = connection.node.checked_sub(self.hosts.len()) {
-                    return self.lives_in_proxy(proxy, connection.conn);
-                }
-                let process = self.hosts[connection.node].process.as_ref();
-                process.is_some_and(|process| process.conns.contains_key(&connection.conn))
-            })
-        };
         for other in (0..self.clients.len()).filter(|other| *other != client) {
             if let Some(oid) = self.clients[client].shares_oid(&self.clients[other])
-                && is_alive(client)
-                && is_alive(other)
+                && self.has_live_session(client)
+                && self.has_live_session(other)
             {
                 let (one, two) = (self.clients[client].id, self.clients[other].id);
                 panic!("violated OidUnique: oid {oid} was given to c{one} and to c{two}");
+            }
+        }
+    }
+
+    /// Checks that the client was not given the oid of an object that a live session has kept.
+    fn check_kept_objects(&self, client: usize) {
+        for keeper in 0..self.clients.len() {
+            if let Some(oid) = self.clients[client].was_given_oid_kept_by(&self.clients[keeper])
+                && self.has_live_session(client)
+                && self.has_live_session(keeper)
+            {
+                let (given, keeper) = (self.clients[client].id, self.clients[keeper].id);
+                panic!("violated KeptObjectStays: c{given} gets oid {oid}, which c{keeper} keeps");
             }
         }
     }

@@ -51,6 +51,7 @@ pub(super) fn clients(options: &Options, rng: &mut Rng) -> Vec<Client> {
     let mut clients: Vec<Client> =
         (0..options.clients).map(|id| Client::new(id as u64 + 1)).collect();
     clients.iter_mut().for_each(|client| client.computes = options.computed_values);
+    clients.iter_mut().for_each(|client| client.passes_oids = options.passed_oids);
     if options.tears {
         clients.iter_mut().for_each(|client| client.padding_bytes = 4 * crate::disk::SECTOR);
     }

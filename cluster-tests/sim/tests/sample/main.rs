@@ -48,6 +48,11 @@ fn proxies_and_restores_keep_all_properties() {
 }
 
 #[test]
+fn kept_objects_and_passed_oids_keep_all_properties() {
+    run_without_violation(0, &Options::with_passed_oids());
+}
+
+#[test]
 fn a_witness_and_changing_members_keep_all_properties() {
     run_without_violation(0, &Options::with_witness());
     run_without_violation(0, &Options { spares: 2, siege_permille: 0, ..Options::default() });

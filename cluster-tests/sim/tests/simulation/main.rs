@@ -43,6 +43,7 @@ mod damaged_everywhere;
 mod filling;
 mod full_disks;
 mod indexes;
+mod kept_objects;
 mod limits;
 mod memory;
 mod missed_changes;

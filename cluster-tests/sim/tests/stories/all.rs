@@ -254,6 +254,13 @@ pub fn story_for(mutant: Mutant) -> Option<Story> {
         M::IndexAheadOfReaders => snapshots::a_snapshot_outlives_the_next_saved_index,
         M::LateCancelTaken => packs::a_late_cancel_spares_the_next_pack,
         M::MendUnjudged => restarts::wrong_bytes_from_a_peer_repair_nothing,
+        M::KeptOidReused | M::ReloadForgetsBeginnings => {
+            oids::a_kept_object_keeps_its_oid_through_a_reload_and_a_promote
+        }
+        M::UnseenPacksRemovedNothing => {
+            oids::a_kept_object_keeps_its_oid_if_the_nodes_forget_their_packs
+        }
+        M::MissingUnconfirmed => oids::an_acknowledged_object_is_not_missing_at_a_slave,
         M::OidsBeforeRaft => oids::a_new_master_spares_the_oids_of_a_node_that_is_cut_off,
         M::ReusedOidsStayConnected => oids::a_restore_that_takes_an_oid_back_disconnects_clients,
         M::RevivedOidOverwritten => oids::an_unused_oid_does_not_overwrite_a_restored_object,

@@ -1,13 +1,15 @@
-//! A client holds an oid that an election or a restore could give to another object.
+//! A client holds an oid that an election, a pack or a restore could give to another object, or is passed a new one.
 
-use packmaster_sim::client::RowTask;
-use packmaster_sim::scenario::{Scenario, Setup, millis, seconds};
+use packmaster_sim::client::{Order, RowTask};
+use packmaster_sim::scenario::{MessageKind, Receivers, Scenario, Setup, millis, seconds};
 
 const ADD_ROW: RowTask = RowTask::Add { bytes: 0 };
 /// The client that creates objects before the pack.
 const CREATOR: usize = 0;
 /// The client that gets their oids after the pack.
 const HEIR: usize = 1;
+const NODES: usize = 3;
+const PROXY: usize = NODES;
 
 scenario!(
     /// The old master's client holds unused oids above all those in the file, and its node cannot register them.
@@ -50,6 +52,80 @@ scenario!(
         cluster.wait_for_equal_files();
     }
 );
+
+scenario!(
+    /// The client has been told of the pack, so its cache no longer has the row. Its application still does.
+    #[seeds(4, may_miss = 0)]
+    fn a_kept_object_keeps_its_oid_through_a_reload_and_a_promote(setup: &mut Setup) {
+        let cluster = setup.with_proxy().start_voters(NODES);
+        let (keeper, oid) = keep_a_removed_row(cluster);
+        cluster.reload_proxy();
+        cluster.pass(seconds(1));
+        cluster.move_master_from(cluster.master());
+        add_rows_until_the_keeper_has_left(cluster, keeper, oid);
+    }
+);
+
+scenario!(
+    /// No node knows any more which pack has removed the row.
+    #[seeds(4, may_miss = 0)]
+    fn a_kept_object_keeps_its_oid_if_the_nodes_forget_their_packs(setup: &mut Setup) {
+        let cluster = setup.with_proxy().start_voters(NODES);
+        let (keeper, oid) = keep_a_removed_row(cluster);
+        for node in 0..NODES {
+            cluster.kill_for(node, millis(100));
+            cluster.remove_file(node, "removed-oids");
+        }
+        add_rows_until_the_keeper_has_left(cluster, keeper, oid);
+    }
+);
+
+scenario!(
+    /// The worker's node gets the new object only after the worker has asked for it.
+    #[seeds(4, may_miss = 0)]
+    fn an_acknowledged_object_is_not_missing_at_a_slave(setup: &mut Setup) {
+        let cluster = setup.start_voters(NODES);
+        let [master, slave] = cluster.master_and_slaves();
+        cluster.commit_through(master, 1);
+        cluster.commit_through(slave, 1);
+        cluster.hold_to(Receivers::Only(slave), MessageKind::Appends);
+        cluster.commit_rows(master, ADD_ROW);
+        cluster.begin_load_of_newest_object(slave);
+        cluster.pass(millis(100));
+        cluster.release_held();
+        cluster.wait_for_client(slave);
+    }
+);
+
+/// Returns the only client that has stayed connected, which is one of the proxy, and the oid of the row.
+fn keep_a_removed_row(cluster: &mut Scenario) -> (usize, u64) {
+    cluster.commit_through(CREATOR, 1);
+    cluster.commit_rows(CREATOR, ADD_ROW);
+    let oid = cluster.newest_object();
+    let keeper = cluster.add_client(PROXY);
+    cluster.commit_rows(keeper, RowTask::Read(0));
+    cluster.commit_rows(CREATOR, RowTask::DropAll);
+    cluster.commit_rows(CREATOR, ADD_ROW);
+    cluster.hang_up(CREATOR);
+    cluster.pack();
+    cluster.pass(seconds(1));
+    cluster.begin_step(keeper, Order::Sync);
+    cluster.wait_for_client(keeper);
+    (keeper, oid)
+}
+
+fn add_rows_until_the_keeper_has_left(cluster: &mut Scenario, keeper: usize, oid: u64) {
+    cluster.pass(seconds(5));
+    cluster.commit_rows(HEIR, ADD_ROW);
+    cluster.expect("the keeper is connected", cluster.client(keeper).connection.is_some());
+    cluster.hang_up(keeper);
+    cluster.pass(seconds(1));
+    cluster.commit_rows(CREATOR, ADD_ROW);
+    cluster.require(
+        cluster.client(CREATOR).has_or_had_oid(oid),
+        "OidsAreReused: after the keeper has left",
+    );
+}
 
 /// A pack removes a row and so many later ones. [`HEIR`] gets all their oids, and uses one. Then a restore brings the
 /// first row back.

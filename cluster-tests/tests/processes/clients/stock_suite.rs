@@ -31,6 +31,12 @@ const MODULE: &str = "module_suite.py";
 const REPLACE_THE_SOCKET: [&str; 4] =
     ["check_write_conflict", "end_protocol_error", "load_protocol_error", "pack_protocol_error"];
 
+/// This check expects a kept object to become another one. It must fail there: with the module, at its first use.
+const EXPECTS_REUSE: (&str, [&str; 2]) = (
+    "check_oid_reuse",
+    ["assert c2.get(a_oid) is r2['b']['new']", "assert c1.get(a_oid)._p_is_ghost()"],
+);
+
 const IN_MEMORY: &str = "uses neither a storage nor a server";
 const OWN_FILES: &str = "tests how stock Durus reads and writes files";
 
@@ -101,6 +107,15 @@ impl Through {
             Through::Slave => (master + 1) % cluster.nodes.len(),
         };
         cluster.durus_ports(&[node])
+    }
+}
+
+fn unexpected_outcome(check: &str, result: &serde_json::Value) -> Option<String> {
+    let (expects_reuse, lines) = EXPECTS_REUSE;
+    match result["failure"].as_str() {
+        None if check == expects_reuse => Some("the oid of a kept object was reused".into()),
+        Some(why) if check == expects_reuse && lines.iter().any(|line| why.contains(line)) => None,
+        failure => failure.map(str::to_owned),
     }
 }
 
@@ -296,8 +311,7 @@ fn suite(program: &str, through: Through) {
             let run = |cluster: &Cluster, address: &str| {
                 let [binary, nodes] = ctl_arguments(cluster);
                 let arguments = ["run", module, class, check, address, &binary, &nodes];
-                let result = python::run(program, &arguments);
-                result["failure"].as_str().map(str::to_string)
+                unexpected_outcome(check, &python::run(program, &arguments))
             };
             let failure = match how {
                 Left(_) => continue,
@@ -433,12 +447,8 @@ fn long_run_stock_suite_through_a_proxy_whose_node_is_killed() {
                 }
                 std::thread::sleep(Duration::from_millis(50));
             }
-            let failure = &running.join().expect("the check has ended")["failure"];
-            assert!(
-                failure.is_null(),
-                "{module}.{class}.{check}: {}",
-                failure.as_str().unwrap_or_default()
-            );
+            let failure = unexpected_outcome(check, &running.join().expect("the check has ended"));
+            assert!(failure.is_none(), "{module}.{class}.{check}: {}", failure.unwrap_or_default());
             count += 1;
         }
     }

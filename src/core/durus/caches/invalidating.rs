@@ -2,15 +2,14 @@
 //!
 //! Each node has one log of what became visible (`invalidations`), and each session a position in it. A client is told
 //! of the changes since the last time when it syncs or commits. The objects that a pack removed are reported in the
-//! same way. When all clients of this node have been told of them, the master is informed, because it may then reuse
-//! their oids. Until then it reuses those that no client has in its cache (`still_cached`).
+//! same way. The master is told in which generation the oldest connection began, since it holds back the oids that
+//! later packs have removed (`oids::removals`).
 
 use std::ops::Bound;
 
 use roaring::RoaringTreemap;
 
 use super::invalidations::IDLE_INVALID_SET_BYTES_MAX;
-use super::still_cached::RemovedOidCacheScan;
 use crate::durus::requests::RequestToMaster;
 use crate::durus::sessions::Sessions;
 use crate::durus::sessions::node::{SessionAction, UncommittedTail};
@@ -90,15 +89,14 @@ impl Sessions {
         out: &mut Vec<SessionAction>,
     ) {
         self.change_log.record_pack_removal(generation, oids);
-        self.report_pack_seen_to_master(out);
-        self.survey = Some(RemovedOidCacheScan::default());
-        self.continue_removed_oid_scan(out);
+        self.on_oldest_generations_changed(out);
     }
 
-    /// The newest generation up to which all sessions of this node have been told what packs removed.
-    pub fn generation_known_to_clients(&self) -> Generation {
-        let oldest = self.generation_counts.first_key_value();
-        oldest.map_or(self.change_log.generation(), |(generation, _)| *generation)
+    /// The generation in which the oldest connection began, or in which the next one will.
+    pub fn oldest_connection_generation(&self) -> Generation {
+        let counts =
+            if !mutant!(KeptOidReused) { &self.first_generations } else { &self.known_generations };
+        counts.oldest().unwrap_or(self.change_log.generation())
     }
 
     /// Tells the client which objects have changed since it was last told: a count and the oids. If there are many, the
@@ -149,7 +147,7 @@ impl Sessions {
         session.on_invalidations_sent(&changed);
         let after = session.invalid.known_generation();
         let first = wire::invalid_oids(&mut changed, at_once);
-        session.send(conn, first, out);
+        session.send_with_position(conn, first, self.newest_transaction, out);
         if !changed.is_empty() {
             self.waiters.change_stage(
                 conn,
@@ -158,9 +156,9 @@ impl Sessions {
             );
         }
         if before != after {
-            self.uncount_session_at(before);
-            *self.generation_counts.entry(after).or_default() += 1;
-            self.report_pack_seen_to_master(out);
+            self.known_generations.remove(before);
+            self.known_generations.add(after);
+            self.on_oldest_generations_changed(out);
         }
     }
 
@@ -190,21 +188,14 @@ impl Sessions {
         }
     }
 
-    pub(in crate::durus) fn uncount_session_at(&mut self, generation: Generation) {
-        let count =
-            self.generation_counts.get_mut(&generation).expect("every open session is counted");
-        *count -= 1;
-        if *count == 0 {
-            self.generation_counts.remove(&generation);
-        }
-    }
-
-    pub(in crate::durus) fn report_pack_seen_to_master(&mut self, out: &mut Vec<SessionAction>) {
-        let generation = self.generation_known_to_clients();
-        if generation > self.generation_reported_as_seen {
-            self.generation_reported_as_seen = generation;
-            self.change_log.drop_reported_removals(generation);
-            self.notify_master(RequestToMaster::PackSeen(generation), out);
+    /// Drops the removals that all clients were told of, and informs the master if older connections have ended.
+    pub(in crate::durus) fn on_oldest_generations_changed(&mut self, out: &mut Vec<SessionAction>) {
+        let known = self.known_generations.oldest().unwrap_or(self.change_log.generation());
+        self.change_log.drop_reported_removals(known);
+        let oldest = self.oldest_connection_generation();
+        if oldest > self.reported_oldest_generation {
+            self.reported_oldest_generation = oldest;
+            self.notify_master(RequestToMaster::OldestConnection(oldest), out);
         }
     }
 }

@@ -325,15 +325,6 @@ impl SessionInvalidations {
         }
     }
 
-    /// Those of `oids` that a pack may have removed since the client was last told.
-    pub fn packed_away_among(&self, oids: &RoaringTreemap, log: &ChangeLog) -> RoaringTreemap {
-        if self.is_everything_invalid && self.known_generation < log.generation {
-            return oids.clone();
-        }
-        let add = |found, removal: &PackRemovedOids| found | (oids & &removal.oids);
-        self.unreported_removals(log).fold(RoaringTreemap::new(), add)
-    }
-
     /// Records a gap in the log, after which everything that the client knows may be out of date.
     pub fn invalidate_everything(&mut self, to: Seq) {
         self.is_everything_invalid = true;

@@ -24,7 +24,7 @@ fn pool(holes: &[u64], block: (u64, u64)) -> OidPool {
             base_holes,
             base_oids_end: map_end,
             file_oids_end: map_end,
-            packed_oids_end: map_end,
+            removals: Removals::default(),
         },
         map_end,
     );
@@ -92,7 +92,7 @@ fn holes_are_given_out_first_in_the_order_of_stock_durus() {
     let held = [(4, vec![Oid(7)])];
     assert_eq!(pool.register_host_oids(N2, BOOT, &held, &rooted), []);
     assert_eq!(take(&mut pool, key(N1, 1), 1, 1, &rooted), [20]);
-    pool.set_usable_sources(true, true);
+    pool.set_oldest_connection(Some(Generation(1)));
     // 7 is held, and object 1 exists.
     assert_eq!(take(&mut pool, key(N1, 1), 2, 4, &rooted), [9, 5, 11, 21]);
     pool.free_session_oids(key(N2, 4));
@@ -108,39 +108,18 @@ fn unused_blocks_of_earlier_masters_are_given_out_when_all_nodes_have_registered
         base_holes: None,
         base_oids_end: Oid(18),
         file_oids_end: Oid(21),
-        packed_oids_end: Oid(0),
+        removals: Removals::default(),
     };
     let mut pool = OidPool::new(base, Oid(40));
     pool.add_block(Oid(24), Oid(40));
     assert_eq!(pool.register_host_oids(N1, BOOT, &[(4, vec![Oid(21)])], &exists), []);
     assert_eq!(take(&mut pool, key(N1, 1), 1, 1, &exists), [24], "N2 may hold any of them");
     assert_eq!(pool.register_host_oids(N2, BOOT, &[], &exists), []);
-    assert_eq!((pool.leftover_oid_count(false), pool.leftover_oid_count(true)), (0, 3));
-    pool.set_usable_sources(true, true);
+    assert_eq!(pool.leftover_oid_count(), 3);
+    pool.set_oldest_connection(Some(Generation(1)));
     assert_eq!(take(&mut pool, key(N1, 1), 2, 5, &exists), [22, 23, 18, 19, 25]);
     pool.free_session_oids(key(N1, 4));
     assert_eq!(take(&mut pool, key(N1, 1), 3, 2, &exists), [21, 26]);
-}
-
-/// Regression: after a pack, while a client was connected that had been idle since before the pack.
-#[test]
-fn blocks_since_the_last_pack_do_not_wait_for_clients_that_were_not_told_of_it() {
-    let file_oids_end = Oid(10);
-    let base = FileOidBounds {
-        base_holes: None,
-        base_oids_end: Oid(6),
-        file_oids_end,
-        packed_oids_end: Oid(12),
-    };
-    let exists = |oid: Oid| oid < file_oids_end;
-    let mut pool = OidPool::new(base, Oid(15));
-    assert_eq!(pool.register_host_oids(N1, BOOT, &[], &exists), []);
-    pool.add_block(Oid(15), Oid(40));
-    pool.set_usable_sources(true, false);
-    assert_eq!((pool.leftover_oid_count(false), pool.leftover_oid_count(true)), (3, 5));
-    assert_eq!(take(&mut pool, key(N1, 1), 1, 4, &exists), [12, 13, 14, 15]);
-    pool.set_usable_sources(true, true);
-    assert_eq!(take(&mut pool, key(N1, 1), 2, 3, &exists), [10, 11, 16]);
 }
 
 #[test]
@@ -197,32 +176,35 @@ fn a_late_registration_of_a_proxy_revokes_nothing_that_its_own_session_has_claim
     assert_eq!(pool.register_host_oids(proxy, BOOT, &session, &rooted), session);
 }
 
-#[test]
-fn oids_of_objects_that_a_client_still_has_are_left_out_until_it_has_synced() {
-    // The pack has removed the objects 3 to 5, and 7 to 4999, which were above the greatest one that is left.
-    let (base_holes, base_oids_end) = (Some([3, 4, 5].into()), Oid(7));
-    let base = FileOidBounds {
-        base_holes,
-        base_oids_end,
-        file_oids_end: base_oids_end,
-        packed_oids_end: Oid(6000),
+/// The base ends at 7, and all oids below `issued_end` were reserved.
+fn pool_after_packs(holes: &[u64], removed: &[RoaringTreemap], issued_end: u64) -> OidPool {
+    let mut base = FileOidBounds {
+        base_holes: Some(holes.iter().collect()),
+        base_oids_end: Oid(7),
+        file_oids_end: Oid(7),
+        removals: Removals::default(),
     };
-    let mut pool = OidPool::new(base, Oid(6000));
+    (2..).zip(removed).for_each(|(pack, oids)| base.removals.add(Generation(pack), oids.clone()));
+    let mut pool = OidPool::new(base, Oid(issued_end));
     pool.register_host_oids(N1, BOOT, &[], &none);
-    pool.set_usable_sources(true, true);
-    pool.set_still_cached_oids(Some((7..4000).chain([4]).collect()));
-    assert_eq!(take(&mut pool, key(N1, 1), 1, 2, &rooted), [4000, 4001]);
-    pool.set_still_cached_oids(None);
-    assert_eq!(take(&mut pool, key(N1, 1), 2, 2, &rooted), [3999, 3998]);
+    pool.set_oldest_connection(Some(Generation(1)));
+    pool
 }
 
 #[test]
-fn beside_an_idle_client_only_a_bounded_number_of_holes_stays_unused() {
-    let holes: Vec<u64> = (100..104 + HOLES_HELD_BACK_UNTIL_SYNC).collect();
-    let mut pool = pool(&holes, (5000, 6000));
-    pool.set_usable_sources(true, true);
-    pool.set_still_cached_oids(Some([4197].into()));
-    assert_eq!(take(&mut pool, key(N1, 1), 1, 4, &rooted), [4198, 4196, 4195, 5000]);
-    pool.set_still_cached_oids(None);
-    assert_eq!(take(&mut pool, key(N1, 1), 2, 2, &rooted), [4197, 4194]);
+fn only_the_oids_of_removed_objects_wait_for_older_connections() {
+    let mut pool = pool_after_packs(&[3, 4, 5, 6], &[[4, 9].into(), [3, 7, 11].into()], 100);
+    assert_eq!(pool.leftover_oid_count(), 90);
+    assert_eq!(take(&mut pool, key(N1, 1), 1, 5, &rooted), [5, 6, 8, 10, 12]);
+    pool.set_oldest_connection(Some(Generation(2)));
+    assert_eq!(take(&mut pool, key(N1, 1), 2, 3, &rooted), [4, 9, 13]);
+    pool.set_oldest_connection(Some(Generation(3)));
+    assert_eq!(take(&mut pool, key(N1, 1), 3, 4, &rooted), [3, 7, 11, 14]);
+}
+
+#[test]
+fn oids_beyond_the_bound_are_used_before_the_greatest_oid_grows() {
+    let end = 7 + removals::HELD_BACK_OIDS_MAX;
+    let mut pool = pool_after_packs(&[3, 4], &[[3, 4].into(), (7..end).collect()], end + 100);
+    assert_eq!(take(&mut pool, key(N1, 1), 1, 3, &rooted), [3, 4, end]);
 }

@@ -6,6 +6,7 @@ use bytes::{Bytes, BytesMut};
 use roaring::RoaringTreemap;
 
 use super::read_ahead;
+use crate::durus::caches::positions::ClientPosition;
 use crate::durus::limits::Limits;
 use crate::durus::sessions::Sessions;
 use crate::durus::sessions::close::CloseReason;
@@ -16,7 +17,7 @@ use crate::durus::sessions::wait_state::{
 };
 use crate::durus::wire;
 use crate::milestones::{self, ConflictCause};
-use crate::types::{CommitId, ConnId, Now, Oid};
+use crate::types::{CommitId, ConnId, Now, Oid, Seq};
 use crate::work;
 
 /// Longer records are sent in a buffer of their own, not copied.
@@ -35,6 +36,12 @@ impl Sessions {
         view: &dyn CommittedStateView,
         out: &mut Vec<SessionAction>,
     ) -> Result<(), CloseReason> {
+        if ClientPosition::asked_about(&oids).is_some() {
+            // Its numbers are no oids, so none of them is invalid.
+            let as_of = Some(view.visible_seq());
+            let question = self.begin_bulk_load(conn, oids.into_owned(), 0, as_of, view);
+            return self.continue_bulk_load(conn, question, now, view, out);
+        }
         let snapshot = self.readable_snapshot_seq(&self.sessions[&conn], now);
         let session = self.sessions.get_mut(&conn).expect("an open session");
         session.starvation.on_load(&oids, now);
@@ -58,43 +65,80 @@ impl Sessions {
         };
         let loaded =
             load_share(session, &oids, 0, &mut read_ahead_bytes_left, &self.limits, &mut find)?;
-        let (done, waits_for_disk) = match loaded {
-            LoadBatchOutcome::Answers(answers, done) => {
-                self.send_load_answers(conn, answers, now, out);
-                (done, false)
-            }
-            LoadBatchOutcome::NotCached => (0, true),
+        let done = match &loaded {
+            LoadBatchOutcome::Answers(_, done) => *done,
+            LoadBatchOutcome::NotCached | LoadBatchOutcome::Unconfirmed => 0,
             LoadBatchOutcome::Damaged => {
                 let command = CommandAwaitingSeq::Bulk(oids.into_owned());
                 self.set_wait_state(conn, WaitState::Repair(CommandToRepeat::All(command)), now);
                 return Ok(());
             }
         };
-        if done < oids.len() {
-            let rest = oids[done..].iter().copied();
-            let Session { invalid, read_set, .. } =
-                self.sessions.get_mut(&conn).expect("an open session");
-            let changed =
-                |oid: &Oid| invalid.check_load_is_invalid(conn, *oid, read_set, &self.change_log);
-            let invalid_oids = match snapshot {
-                Some(_) => RoaringTreemap::new(),
-                None => rest.filter(changed).map(|oid| oid.0).collect(),
-            };
-            let bulk = BulkLoadProgress {
-                oids: oids.into_owned(),
-                answered_count: done,
-                as_of_seq: snapshot.unwrap_or(view.visible_seq()),
-                generation: self.change_log.generation(),
-                invalid_oids,
-                read_ahead_bytes_left,
-            };
-            if waits_for_disk {
-                self.prefetch_and_suspend_load(conn, bulk, now, out)
-            } else {
-                self.set_wait_state(conn, WaitState::Bulk(bulk), now)
+        match loaded {
+            LoadBatchOutcome::Answers(answers, _) if done == oids.len() => {
+                self.send_load_answers(conn, answers, now, out)
+            }
+            loaded => {
+                let bulk = self.begin_bulk_load(conn, oids.into_owned(), done, snapshot, view);
+                let bulk = BulkLoadProgress { read_ahead_bytes_left, ..bulk };
+                self.end_load_share(conn, bulk, loaded, now, out);
             }
         }
         Ok(())
+    }
+
+    /// Fixes the state as of which the objects after the first `done` are answered.
+    fn begin_bulk_load(
+        &mut self,
+        conn: ConnId,
+        oids: Vec<Oid>,
+        done: usize,
+        snapshot: Option<Seq>,
+        view: &dyn CommittedStateView,
+    ) -> BulkLoadProgress {
+        let Session { invalid, read_set, .. } =
+            self.sessions.get_mut(&conn).expect("an open session");
+        let changed =
+            |oid: &&Oid| invalid.check_load_is_invalid(conn, **oid, read_set, &self.change_log);
+        let invalid_oids = match snapshot {
+            Some(_) => RoaringTreemap::new(),
+            None => oids[done..].iter().filter(changed).map(|oid| oid.0).collect(),
+        };
+        BulkLoadProgress {
+            oids,
+            answered_count: done,
+            as_of_seq: snapshot.unwrap_or(view.visible_seq()),
+            generation: self.change_log.generation(),
+            invalid_oids,
+            read_ahead_bytes_left: None,
+        }
+    }
+
+    /// Sends the answers of a share, and lets the rest of the load wait for what it needs.
+    fn end_load_share(
+        &mut self,
+        conn: ConnId,
+        mut bulk: BulkLoadProgress,
+        loaded: LoadBatchOutcome,
+        now: Now,
+        out: &mut Vec<SessionAction>,
+    ) {
+        match loaded {
+            LoadBatchOutcome::Answers(answers, done) => {
+                self.send_load_answers(conn, answers, now, out);
+                bulk.answered_count = done;
+                if bulk.answered_count < bulk.oids.len() {
+                    self.set_wait_state(conn, WaitState::Bulk(bulk), now);
+                }
+            }
+            LoadBatchOutcome::NotCached => self.prefetch_and_suspend_load(conn, bulk, now, out),
+            LoadBatchOutcome::Damaged => {
+                self.set_wait_state(conn, WaitState::Repair(CommandToRepeat::Rest(bulk)), now)
+            }
+            LoadBatchOutcome::Unconfirmed => {
+                self.begin_sync(conn, CommandAwaitingSeq::RestOfLoad(Box::new(bulk)), now, out)
+            }
+        }
     }
 
     fn send_load_answers(
@@ -139,6 +183,11 @@ impl Sessions {
         out: &mut Vec<SessionAction>,
     ) -> Result<(), CloseReason> {
         let session = self.sessions.get_mut(&conn).expect("an open session");
+        if let Some(position) = ClientPosition::asked_about(&bulk.oids) {
+            let loaded = answer_about_position(session, position, bulk.oids.len(), view)?;
+            self.end_load_share(conn, bulk, loaded, now, out);
+            return Ok(());
+        }
         let log = &self.change_log;
         // After a switch to the next generation, earlier states are not available: objects that the pack removed are in
         // no file.
@@ -155,31 +204,45 @@ impl Sessions {
                 return answers.append_visible_record(session, oid, view);
             }
             let before = if same_file { view.load_as_of_seq(oid, as_of)? } else { None };
-            let Some(version) = before else { return Ok(Err(wire::INVALID)) };
+            let Some(Some(version)) = before else {
+                // An object that is newer than the snapshot is not missing, and the snapshot is not lost.
+                session.is_snapshot_loss_counted |= before.is_some();
+                return Ok(Err(wire::INVALID));
+            };
             // After an idle time, the session keeps only the changes of objects that its client had then.
             session.invalid.mark_invalid(&[oid]);
             if mutant!(EarlierVersionNotTold) {
                 session.invalid.mark_valid(conn, &RoaringTreemap::from([oid.0]), log);
             }
-            Ok(answers.append_record_if_found(session, oid, version))
+            Ok(answers.append_record_if_found(session, oid, Some(version)))
         };
         let first = bulk.answered_count;
         let optional_bytes = &mut bulk.read_ahead_bytes_left;
-        match load_share(session, &bulk.oids, first, optional_bytes, &self.limits, &mut find)? {
-            LoadBatchOutcome::Answers(answers, done) => {
-                self.send_load_answers(conn, answers, now, out);
-                bulk.answered_count = done;
-                if bulk.answered_count < bulk.oids.len() {
-                    self.set_wait_state(conn, WaitState::Bulk(bulk), now);
-                }
-            }
-            LoadBatchOutcome::NotCached => self.prefetch_and_suspend_load(conn, bulk, now, out),
-            LoadBatchOutcome::Damaged => {
-                self.set_wait_state(conn, WaitState::Repair(CommandToRepeat::Rest(bulk)), now)
-            }
-        }
+        let loaded =
+            load_share(session, &bulk.oids, first, optional_bytes, &self.limits, &mut find)?;
+        self.end_load_share(conn, bulk, loaded, now, out);
         Ok(())
     }
+}
+
+/// Gives the only answer to a question about a position, which consists of `oid_count` oids.
+fn answer_about_position(
+    session: &mut Session,
+    position: ClientPosition,
+    oid_count: usize,
+    view: &dyn CommittedStateView,
+) -> Result<LoadBatchOutcome, CloseReason> {
+    let mut answers = LoadReplyBuffer::default();
+    match view.load_removals_since(position) {
+        Ok(Some(record)) => {
+            session.count_sent_bytes(wire::RECORD_HEADER_BYTES + record.len());
+            answers.append_record_uncopied(record);
+        }
+        Ok(None) => answers.append_error_status(session, wire::KEY_ERROR),
+        Err(ReadError::Failed(why)) => return Err(CloseReason::Read(why)),
+        Err(ReadError::NotCached | ReadError::Damaged) => return Ok(LoadBatchOutcome::NotCached),
+    }
+    Ok(LoadBatchOutcome::Answers(answers, oid_count))
 }
 
 /// Answers to loads, in order.
@@ -237,10 +300,14 @@ impl LoadReplyBuffer {
         if len <= COPIED_RECORD_BYTES_MAX {
             return Ok(self.append_record_copy(&record));
         }
+        self.append_record_uncopied(record);
+        Ok(len)
+    }
+
+    fn append_record_uncopied(&mut self, record: Bytes) {
         wire::put_record_header(&mut self.open_piece, &record);
         self.end_piece();
         self.finished_pieces.push(record);
-        Ok(len)
     }
 
     fn append_record_copy(&mut self, record: &[u8]) -> usize {
@@ -290,6 +357,8 @@ enum LoadBatchOutcome {
     Damaged,
     /// The first object is not in memory.
     NotCached,
+    /// The first object is missing here, but this node may not have its commit yet.
+    Unconfirmed,
 }
 
 /// The length of the record that was added to the answers, or the status to answer instead.
@@ -320,7 +389,15 @@ fn load_share(
         session.work_budget_used.oids += 1;
         answers.remaining_answer_count = (oids.len() - done).min(OIDS_PER_WORK_SHARE);
         answers.optional_record_bytes_max = if is_optional { *optional_bytes } else { None };
+        let may_be_missing =
+            is_optional || session.is_command_confirmed || mutant!(MissingUnconfirmed);
         let found = match find(session, *oid, &mut answers) {
+            Ok(Err(wire::KEY_ERROR)) if !may_be_missing && done > first => {
+                return Ok(LoadBatchOutcome::Answers(answers, done));
+            }
+            Ok(Err(wire::KEY_ERROR)) if !may_be_missing => {
+                return Ok(LoadBatchOutcome::Unconfirmed);
+            }
             Ok(found) => found,
             Err(ReadError::Damaged | ReadError::Failed(_)) if is_optional => {
                 Err(wire::READ_AHEAD_SKIPPED_STATUS)

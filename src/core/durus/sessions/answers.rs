@@ -146,6 +146,7 @@ impl Sessions {
         let session = self.sessions.get_mut(&conn).expect("a waiting session exists");
         let done = match self.waiters.end_wait(conn, &mut session.stage) {
             Some(WaitState::Visible { then, .. }) => {
+                session.is_command_confirmed = true;
                 if !session.has_synced {
                     session.has_synced = true;
                     session.take_snapshot(&self.change_log, now);
@@ -203,6 +204,9 @@ impl Sessions {
         session.contention.record_commit_duration(now.since_ms(session.stage.since()));
         if session.is_closed {
             self.remove_closed_session(conn, out);
+        } else if status == wire::OKAY {
+            let answer = Bytes::from_static(&[wire::OKAY]);
+            session.send_with_position(conn, answer, self.newest_transaction, out);
         } else {
             session.send(conn, Bytes::copy_from_slice(&[status]), out);
         }

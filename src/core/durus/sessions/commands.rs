@@ -13,6 +13,7 @@ use super::sync_rounds::CommittedSeqWaiter;
 use super::wait_state::{CommandAwaitingSeq, CommandToRepeat, CommitInFlight, WaitState};
 use super::{Sessions, open_session_mut};
 use crate::durus::Limits;
+use crate::durus::caches::positions::POSITION_MARKER_OID;
 use crate::durus::requests::{ForwardedCommit, RequestToMaster};
 use crate::durus::turns::{TurnEvent, is_thread_marker};
 use crate::durus::wire::{self, Command};
@@ -162,6 +163,7 @@ impl Sessions {
             Some(command) => {
                 session.is_pipelining |= !session.buffer.is_empty();
                 session.work_budget_used.commands += 1;
+                session.is_command_confirmed = false;
                 session.command_start_and_bytes = (now, session.buffer.len() as u64);
                 session.command_being_timed = match &command {
                     Command::Load(_) => Some((DurusCommandKind::Load(1), now)),
@@ -232,6 +234,7 @@ impl Sessions {
             Command::NewOids(0) => {}
             Command::NewOids(count) => self.on_new_oids_command(conn, count.into(), now, out)?,
             Command::Load(REFUSAL_CAUSE_MARKER_OID) => self.answer_no_space_query(conn, out),
+            Command::Load(POSITION_MARKER_OID) => self.answer_position_marker(conn, out),
             Command::Load(oid) if is_thread_marker(oid) => {
                 self.answer_thread_marker(conn, oid, out)
             }
@@ -321,6 +324,9 @@ impl Sessions {
                 self.load(conn, Cow::Borrowed(&[Oid::ROOT]), now, view, out)?;
             }
             CommandAwaitingSeq::Bulk(oids) => self.load(conn, Cow::Owned(oids), now, view, out)?,
+            CommandAwaitingSeq::RestOfLoad(bulk) => {
+                self.continue_bulk_load(conn, *bulk, now, view, out)?
+            }
             CommandAwaitingSeq::Sync => self.send_invalidations(conn, None, now, out),
             CommandAwaitingSeq::Commit => {
                 self.answer_commit_command(conn, view.uncommitted_tail(), now, out)

@@ -5,6 +5,7 @@ use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use super::close::CloseReason;
+use crate::durus::caches::positions::ClientPosition;
 use crate::durus::requests::RequestToMaster;
 use crate::types::{ConnId, Epoch, Oid, Seq};
 
@@ -29,6 +30,8 @@ pub trait CommittedStateView {
     /// The record as of transaction `seq`, which was once the newest visible transaction. The outer `Option` is None if
     /// that state is no longer known.
     fn load_as_of_seq(&self, oid: Oid, seq: Seq) -> Result<Option<Option<Bytes>>, ReadError>;
+    /// The record that answers a question about this position (`positions`). None if a proxy's node has none.
+    fn load_removals_since(&self, position: ClientPosition) -> Result<Option<Bytes>, ReadError>;
     /// Seq of the newest visible transaction.
     fn visible_seq(&self) -> Seq;
     /// The seq up to which visible transactions may be acknowledged to clients.

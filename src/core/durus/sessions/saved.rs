@@ -3,6 +3,8 @@
 //! That process may be of another version. So these types are separate from those that sessions work with, and a change
 //! to them needs a new `proxy::core::SAVED_FORMAT`. Clocks, turns and snapshots start over.
 
+use std::collections::BTreeMap;
+
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
@@ -12,6 +14,7 @@ use super::saved_waits::encode_command_to_repeat;
 use super::session::Session;
 use super::sync_rounds::CommittedSeqWaiter;
 use crate::durus::caches::invalidations::{ChangeLog, SessionInvalidations};
+use crate::durus::caches::positions::TxStamp;
 use crate::durus::limits::ListenerPolicy;
 use crate::durus::oids::unused::UnusedOids;
 use crate::durus::turns::ClientThread;
@@ -32,6 +35,10 @@ pub struct SavedReferences(Vec<(ConnId, RoaringTreemap)>);
 /// `Session::thread` of the sessions that have one.
 #[derive(Default, Serialize, Deserialize)]
 pub struct SavedThreads(Vec<(ConnId, ClientThread)>);
+
+/// `Sessions::newest_transaction`, and of each session its first generation and whether it gets notices of positions.
+#[derive(Default, Serialize, Deserialize)]
+pub struct SavedPositions(TxStamp, BTreeMap<ConnId, (Generation, bool)>);
 
 /// The fields of `ChangeLog`, when every session has read it.
 #[derive(Serialize, Deserialize)]
@@ -132,9 +139,18 @@ impl Sessions {
         }
     }
 
+    /// Saves what protects the objects that clients have kept, which [`Sessions::save`] leaves out.
+    pub fn save_positions(&self) -> SavedPositions {
+        let of =
+            |session: &Session| (session.first_generation, session.position_notices.are_wanted);
+        let sessions = self.sessions.iter().map(|(conn, session)| (*conn, of(session)));
+        SavedPositions(self.newest_transaction, sessions.collect())
+    }
+
     /// Loads saved sessions into a new `Sessions` with the same boot id. Each continues with
-    /// [`Sessions::resume_restored_session`].
-    pub fn restore(&mut self, saved: SavedSessions) {
+    /// [`Sessions::resume_restored_session`]. A session that `positions` lacks may be of any age.
+    pub fn restore(&mut self, saved: SavedSessions, positions: SavedPositions) {
+        self.newest_transaction = positions.0;
         self.change_log = ChangeLog::restore(saved.change_log);
         self.last_id = if !mutant!(CommitIdsBeginAgain) { saved.last_id } else { 0 };
         for stored in saved.sessions {
@@ -149,12 +165,15 @@ impl Sessions {
             session.has_sent_version = stored.has_sent_version;
             session.is_pipelining = stored.pipelines_commands;
             session.may_hold_oids_on_master = stored.may_hold_oids_on_master;
-            *self.generation_counts.entry(session.invalid.known_generation()).or_default() += 1;
-            self.sessions.insert(stored.conn, session);
+            let (first_generation, wants_positions) =
+                positions.1.get(&stored.conn).copied().unwrap_or_default();
+            if !mutant!(ReloadForgetsBeginnings) {
+                session.first_generation = first_generation;
+            }
+            session.position_notices.are_wanted = wants_positions;
+            self.add_open_session(stored.conn, session);
         }
-        self.open_connection_count = self.sessions.len();
-        self.generation_reported_as_seen = self.generation_known_to_clients();
-        self.survey = Some(Default::default());
+        self.reported_oldest_generation = self.oldest_connection_generation();
     }
 
     /// Continues a saved session once its connection is usable. `sent` is what its client has sent since it was paused.

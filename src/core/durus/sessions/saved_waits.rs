@@ -61,6 +61,7 @@ pub(super) fn encode_command_to_repeat(waiting: Option<&WaitState>) -> Vec<u8> {
             let head = b"B".iter().copied().chain((oids.len() as u32).to_be_bytes());
             head.chain(oids.iter().flat_map(|oid| oid.0.to_be_bytes())).collect()
         }
+        CommandAwaitingSeq::RestOfLoad(_) => Vec::new(),
         CommandAwaitingSeq::Sync => b"S".to_vec(),
         CommandAwaitingSeq::Commit => b"C".to_vec(),
     }
@@ -81,7 +82,7 @@ impl Sessions {
     pub fn save_waiting_commands(&self) -> SavedWaitingCommands {
         let waits = self.sessions.iter().filter_map(|(conn, session)| {
             let wait = match session.stage.wait()? {
-                WaitState::Prefetch(bulk) => SavedWaitingCommand::Load {
+                wait if let Some(bulk) = wait.unfinished_load() => SavedWaitingCommand::Load {
                     oids: bulk.oids.clone(),
                     answered_count: bulk.answered_count as u64,
                     as_of: bulk.as_of_seq,

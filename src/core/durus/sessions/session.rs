@@ -9,6 +9,7 @@ use super::node::SessionAction;
 use super::stage::Stage;
 use super::wait_state::WaitState;
 use crate::durus::caches::invalidations::{ChangeLog, SessionInvalidations};
+use crate::durus::caches::positions::PositionNotices;
 use crate::durus::caches::stateless::has_none_as_state;
 use crate::durus::limits::{Limits, ListenerPolicy};
 use crate::durus::oids::unused::UnusedOids;
@@ -17,7 +18,7 @@ use crate::durus::turns::delayed_syncs::RecentWrites;
 use crate::durus::turns::{
     ClientThread, Contention, SYNCS_BETWEEN_ATTEMPTS_MAX, StarvationTracker, TurnStage,
 };
-use crate::types::{ConnId, Epoch, Now, Oid, Seq};
+use crate::types::{ConnId, Epoch, Generation, Now, Oid, Seq};
 use crate::{milestones, shelf};
 
 /// The work done for a session in its present share.
@@ -84,6 +85,11 @@ pub(in crate::durus) struct Session {
     pub starvation: StarvationTracker,
     pub last_commit_lacked_space: bool,
     pub has_synced: bool,
+    /// This node shows all that was committed when the present command arrived.
+    pub is_command_confirmed: bool,
+    /// The client has no object that the packs up to this generation have removed.
+    pub first_generation: Generation,
+    pub position_notices: PositionNotices,
     /// This many further syncs ask the master, even if local reads are allowed.
     pub master_syncs_left: u32,
     pub recent_writes: RecentWrites,
@@ -137,6 +143,7 @@ impl Session {
             last_notice_time: now,
             commit_data_awaited_since: now,
             master_syncs_left: 1,
+            first_generation: log.generation(),
             invalid: SessionInvalidations::new(log),
             ..Session::default()
         }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::wait_state::{CommandToRepeat, CommitInFlight, WaitState};
+use super::wait_state::{CommitInFlight, WaitState};
 use crate::durus::progress::WaitProgress;
 use crate::types::{ConnId, Now, Seq};
 
@@ -132,6 +132,9 @@ impl Waiters {
             Some(id) => _ = self.by_request_id.remove(&id),
             None => {}
         }
+        if let Some(load) = wait.unfinished_load() {
+            set_member(&mut self.unfinished_loads, (load.as_of_seq, conn), is_listed);
+        }
         match wait {
             WaitState::Visible { seq, .. } => {
                 set_member(&mut self.until_visible, (*seq, conn), is_listed)
@@ -148,15 +151,8 @@ impl Waiters {
                     self.commit_bytes -= data_bytes;
                 }
             }
-            WaitState::Bulk(load) | WaitState::Prefetch(load) => {
-                set_member(&mut self.unfinished_loads, (load.as_of_seq, conn), is_listed)
-            }
-            WaitState::Repair(command) => {
-                set_member(&mut self.until_repair, conn, is_listed);
-                if let CommandToRepeat::Rest(load) = command {
-                    set_member(&mut self.unfinished_loads, (load.as_of_seq, conn), is_listed);
-                }
-            }
+            WaitState::Repair(_) => set_member(&mut self.until_repair, conn, is_listed),
+            WaitState::Bulk(_) | WaitState::Prefetch(_) => {}
             WaitState::Sync(_) | WaitState::Turn { .. } | WaitState::Room => {}
             WaitState::NewOids { .. } | WaitState::FirstRoot { .. } => {}
             WaitState::Invalidations(_) | WaitState::Commands => {}

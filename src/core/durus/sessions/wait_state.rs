@@ -16,6 +16,8 @@ pub(in crate::durus) enum CommandAwaitingSeq {
     /// Load the root, for a client that has waited until there is one.
     FirstRoot,
     Bulk(Vec<Oid>),
+    /// Continue a load whose next object seemed to be missing.
+    RestOfLoad(Box<BulkLoadProgress>),
     Sync,
     Commit,
 }
@@ -78,6 +80,18 @@ pub(in crate::durus) enum WaitState {
 impl WaitState {
     pub fn until_visible(seq: Seq, then: CommandAwaitingSeq) -> WaitState {
         WaitState::Visible { seq, fallback_seq: None, then }
+    }
+
+    /// The load that has begun, and continues after this wait.
+    pub fn unfinished_load(&self) -> Option<&BulkLoadProgress> {
+        match self {
+            WaitState::Bulk(load)
+            | WaitState::Prefetch(load)
+            | WaitState::Repair(CommandToRepeat::Rest(load)) => Some(load),
+            WaitState::Sync(CommandAwaitingSeq::RestOfLoad(load))
+            | WaitState::Visible { then: CommandAwaitingSeq::RestOfLoad(load), .. } => Some(load),
+            _ => None,
+        }
     }
 }
 

@@ -229,7 +229,7 @@ fn removed_objects_cannot_be_used_again() {
         base_holes: Some(set(&[6, 7])),
         base_oids_end: Oid(8),
         file_oids_end: Oid(8),
-        packed_oids_end: Oid(8),
+        removals: Removals::default(),
     };
     let mut pool = OidPool::new(base, Oid(40));
     pool.add_block(Oid(30), Oid(40));
@@ -286,7 +286,7 @@ fn an_old_reference_to_a_missing_object_is_accepted() {
         base_holes: Some(set(&[10, 11])),
         base_oids_end: Oid(12),
         file_oids_end: Oid(12),
-        packed_oids_end: Oid(12),
+        removals: Removals::default(),
     };
     let pool = OidPool::new(base, Oid(12));
     let before = |oid: Oid| Ok((oid.0 == 5).then(|| record(5, 0, &[1, 10]).1));
@@ -310,7 +310,7 @@ fn an_old_reference_to_a_missing_object_is_accepted() {
             base_holes: None,
             base_oids_end: Oid(12),
             file_oids_end: Oid(12),
-            packed_oids_end: Oid(12),
+            removals: Removals::default(),
         },
         Oid(12),
     );
@@ -356,6 +356,10 @@ impl CommittedStateView for Shown<'_> {
     fn load_as_of_seq(&self, _: Oid, _: Seq) -> Result<Option<Option<Bytes>>, ReadError> {
         panic!("no load takes more than one share")
     }
+    fn load_removals_since(&self, _: ClientPosition) -> Result<Option<Bytes>, ReadError> {
+        Ok(None)
+    }
+
     fn visible_seq(&self) -> Seq {
         self.1
     }

@@ -97,14 +97,14 @@ fn a_client_that_waits_for_its_share_still_counts_as_a_stock_client() {
     node.send(A, &bulk(&[1; 600]));
     (0..2).for_each(|_| node.run_queued_work());
     node.sent(A);
-    node.send(A, &bulk(&[1, 77, 3]));
+    node.send_and_confirm(A, &bulk(&[1, 77, 3]));
     assert_eq!(node.sent(A), [found(&record(1, b"old")), b"K".to_vec()].concat());
     // Only a client that sends a command before it has the whole answer does not wait.
     node.send(A, &bulk(&[1; 300]));
     node.send(A, &bulk(&[1, 77, 3]));
     node.run_queued_work();
     node.sent(A);
-    node.send(A, &bulk(&[77, 77]));
+    node.send_and_confirm(A, &bulk(&[77, 77]));
     assert_eq!(node.sent(A), b"KK");
 }
 
@@ -227,7 +227,8 @@ fn a_client_that_must_first_take_its_answer_still_counts_as_a_stock_client() {
     node.send(A, &next[7..]);
     assert_eq!(node.sent(A), b"");
     assert!(node.drain(A));
-    node.run_queued_work();
+    (0..2).for_each(|_| node.run_queued_work());
+    node.sync_all();
     assert_eq!(node.sent(A), [found(&record(1, b"old")), b"K".to_vec()].concat());
     // The client has time to take the answer to `C`, and then the full time for its data.
     let mut node = Node::with_two();

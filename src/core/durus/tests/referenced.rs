@@ -74,10 +74,9 @@ fn the_references_in_a_commit_count_too() {
 }
 
 #[test]
-fn the_oid_of_a_referenced_object_that_a_pack_removes_is_kept_until_the_client_is_told() {
+fn a_client_is_told_once_that_a_pack_has_removed_a_referenced_object() {
     let mut node = node_with_reference();
     node.sessions.on_objects_packed_away(Generation(2), &[2, 3].iter().collect(), &mut node.out);
-    assert_eq!(Vec::from_iter(&node.sessions.removed_oids_still_cached().unwrap().oids), [2]);
     assert_eq!(sync(&mut node, A), [2]);
     node.sessions.on_visible_seq_jumped(Seq(10));
     assert_eq!(sync(&mut node, A), [1]);
@@ -88,7 +87,7 @@ fn the_next_process_of_a_proxy_knows_the_references() {
     let mut node = node_with_reference();
     let (saved, references) = (node.sessions.save(), node.sessions.save_references());
     node.sessions = Sessions::new(Limits::default(), BootId(9), Seq(10), Generation(1));
-    node.sessions.restore(saved);
+    node.sessions.restore(saved, Default::default());
     node.sessions.restore_references(references);
     node.sessions.on_visible_seq_jumped(Seq(10));
     assert_eq!(sync(&mut node, A), [1, 2]);

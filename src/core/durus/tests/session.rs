@@ -23,9 +23,9 @@ fn a_client_greets_and_loads() {
     assert!(first > opening);
     node.synced(first, 10);
     assert_eq!(node.sent(A), found(&record(3, b"old")));
-    node.send(A, &load(77));
+    node.send_and_confirm(A, &load(77));
     assert_eq!(node.sent(A), b"K");
-    node.send(A, &bulk(&[1, 77, 2]));
+    node.send_and_confirm(A, &bulk(&[1, 77, 2]));
     assert_eq!(node.sent(A), [found(&record(1, b"old")), b"K".to_vec()].concat());
     node.send(A, &bulk(&[]));
     assert_eq!(node.sent(A), b"");
@@ -88,7 +88,7 @@ fn a_long_bulk_load_is_answered_as_of_its_beginning_or_as_invalid() {
     let (invalid, old) = (b"I".to_vec(), |oid| found(&record(oid, b"old")));
     let mut node = begun();
     node.run_queued_work();
-    assert_eq!(node.sent(A), [invalid.clone(), old(2), old(3), old(4), b"K".to_vec()].concat());
+    assert_eq!(node.sent(A), [invalid.clone(), old(2), old(3), old(4), invalid.clone()].concat());
     assert!(node.sessions.oldest_bulk_load_seq().is_none());
     node.send(A, &[load(2), b"S".to_vec(), load(2)].concat());
     node.sync_all();
@@ -238,7 +238,7 @@ fn a_conflict_leaves_the_client_connected() {
 fn a_commit_carries_what_its_client_may_have_read() {
     let mut node = Node::with_two();
     node.others_change(&[3]);
-    node.send(A, &[load(2), load(3), load(88), b"C".to_vec()].concat());
+    node.send_and_confirm(A, &[load(2), load(3), load(88), b"C".to_vec()].concat());
     node.send(A, &commit_data(&[(1, record(1, b"mine"))]));
     let (_, commit) = node.asked_commit();
     assert_eq!((commit.client_synced_seq, commit.session), (Seq(11), 1));
@@ -326,7 +326,7 @@ fn uncommitted_changes_are_reported_again_if_the_commit_fails() {
 fn a_large_read_set_is_sent_when_the_master_asks() {
     let mut node = Node::with_two();
     for oid in 0..600u64 {
-        node.send(A, &load(oid << 20 | 1 << 10));
+        node.send_and_confirm(A, &load(oid << 20 | 1 << 10));
     }
     node.send(A, b"C");
     node.sent(A);
@@ -359,7 +359,7 @@ fn a_sync_answers_only_commands_that_arrived_before_it_was_sent() {
 }
 
 #[test]
-fn clients_are_told_of_removed_objects_before_the_master_is_informed() {
+fn the_master_is_informed_when_the_connections_from_before_a_pack_have_ended() {
     let mut node = Node::with_two();
     node.send(A, &[load(3), load(4)].concat());
     node.send(B, &load(4));
@@ -368,17 +368,9 @@ fn clients_are_told_of_removed_objects_before_the_master_is_informed() {
     node.store.records.remove(&Oid(3));
     node.store.records.remove(&Oid(4));
     node.sessions.on_objects_packed_away(Generation(2), &removed, &mut node.out);
-    assert_matches!(
-        node.asked_one(),
-        SessionAction::Ask { ask: RequestToMaster::StillCached(_), .. }
-    );
     node.send(A, &[load(3), b"S".to_vec(), load(3)].concat());
     node.sync_all();
     assert_eq!(node.sent(A), [b"I".to_vec(), told(&[3, 4]), b"K".to_vec()].concat());
-    assert_eq!(
-        (node.asked(), node.sessions.generation_known_to_clients()),
-        (vec![], Generation(1))
-    );
     let late = ConnId(3);
     node.open(late);
     node.send(late, b"S");
@@ -386,30 +378,17 @@ fn clients_are_told_of_removed_objects_before_the_master_is_informed() {
     assert_eq!(node.sent(late), told(&[]));
     // B has not been told of the removal yet, so objects that it never had are answered as invalid, too.
     node.send(B, &[load(3), b"C\0\0\0\0".to_vec(), load(3)].concat());
+    node.sync_all();
     assert_eq!(node.sent(B), [b"I".to_vec(), told(&[4]), b"K".to_vec()].concat());
-    let SessionAction::Ask { ask: RequestToMaster::PackSeen(generation), .. } = node.asked_one()
-    else {
-        panic!()
-    };
-    assert_eq!(
-        (generation, node.sessions.generation_known_to_clients()),
-        (Generation(2), Generation(2))
-    );
-    // Clients that leave need not be told.
     node.sessions.on_objects_packed_away(Generation(3), &removed, &mut node.out);
-    assert_matches!(
-        node.asked_one(),
-        SessionAction::Ask { ask: RequestToMaster::StillCached(_), .. }
-    );
-    node.send(A, b"C\0\0\0\0");
-    for conn in [B, late] {
-        assert_eq!(node.asked(), []);
+    node.sessions.on_connection_closed(A, &mut node.out);
+    assert_eq!(node.asked(), []);
+    assert_eq!(node.sessions.oldest_connection_generation(), Generation(1));
+    for (conn, oldest) in [(B, Generation(2)), (late, Generation(3))] {
         node.sessions.on_connection_closed(conn, &mut node.out);
+        let SessionAction::Ask { ask, .. } = node.asked_one() else { panic!() };
+        assert_eq!(ask, RequestToMaster::OldestConnection(oldest));
     }
-    let SessionAction::Ask { ask: RequestToMaster::PackSeen(Generation(3)), .. } = node.asked_one()
-    else {
-        panic!()
-    };
 }
 
 #[test]
@@ -696,7 +675,7 @@ fn answers_are_the_same_as_those_of_stock_durus() {
             [A, B].into_iter().for_each(|conn| node.open(conn));
             serve(&mut node);
         }
-        node.send(conn, bytes);
+        node.send_and_confirm(conn, bytes);
         serve(&mut node);
         assert_eq!(node.sent(conn), answer);
     };
@@ -725,7 +704,7 @@ fn a_stock_client_gets_no_answers_after_the_first_miss_of_a_bulk_load() {
     let one = found(&record(1, b"old"));
     node.send(A, b"V\0\0\0\x01");
     node.sent(A);
-    node.send(A, &bulk(&[1, 77, 3]));
+    node.send_and_confirm(A, &bulk(&[1, 77, 3]));
     assert_eq!(node.sent(A), [&one[..], b"K"].concat());
     assert_eq!(node.sessions.deadline(), None, "nothing is left to send");
     // This does not depend on how long its next command takes.
@@ -750,14 +729,14 @@ fn other_clients_get_every_answer_of_a_bulk_load() {
     let one = found(&record(1, b"old"));
     let all = [b"K", &one[..], b"K"].concat();
     let mut node = Node::with_two();
-    node.send(A, &bulk(&[77, 1, 77]));
+    node.send_and_confirm(A, &bulk(&[77, 1, 77]));
     assert_eq!(node.sent(A), all);
     for early in [b"V\0\0\0\x01S".to_vec(), [b"V\0\0\0\x01", &load(1)[..], &load(1)].concat()] {
         let mut node = Node::with_two();
         node.send(B, &early);
         node.sync_all();
         node.sent(B);
-        node.send(B, &bulk(&[77, 1, 77]));
+        node.send_and_confirm(B, &bulk(&[77, 1, 77]));
         assert_eq!(node.sent(B), all);
     }
     // Its first command waits for a sync, and the client does not wait.

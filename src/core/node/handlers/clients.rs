@@ -67,8 +67,16 @@ impl DurusClientHandler {
                 self.on_epoch_start_applied();
             }
             self.sessions.on_transaction_visible(tx.seq, &tx.stored_oids, tx.meta.commit_id);
+            self.sessions.set_newest_transaction((&tx.meta).into());
         }
         if self.is_holding() { self.resume_held_if_committed(cx) } else { self.wake_sessions(cx) }
+    }
+
+    /// Tells the sessions of the newest visible transaction, if that did not come through `make_visible_up_to`.
+    fn note_newest_transaction(&mut self, cx: &Context) {
+        let shelf = cx.file.shelf();
+        let newest = shelf.meta_at(shelf.indexed()).ok().flatten();
+        self.sessions.set_newest_transaction(newest.as_ref().map_or_default(Into::into));
     }
 
     /// Updates the sessions after the current file was cut back to `seq`.
@@ -93,6 +101,7 @@ impl DurusClientHandler {
 
     /// Updates the sessions after a flip from generation `from`. After a restore, any object may have changed.
     pub fn on_generation_switched(&mut self, from: Generation, cx: &mut Context) {
+        self.note_newest_transaction(cx);
         if cx.file.shelf().is_restored() && !mutant!(RestoreNotTold) {
             self.sessions.on_visible_seq_jumped(self.sessions.newest_visible_seq());
         }

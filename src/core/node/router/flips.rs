@@ -3,7 +3,7 @@
 use roaring::RoaringTreemap;
 
 use super::Core;
-use crate::node::state::{NextGenerationFile, local_file, voter};
+use crate::node::state::{NextGenerationFile, local_file, pack_history, voter};
 use crate::shelf::Shelf;
 use crate::types::Tip;
 
@@ -45,12 +45,14 @@ impl Core {
         if is_restored && continues {
             removed = self.cx.file.shelf().oids() - shelf.oids();
         }
+        pack_history::record_pack(&shelf, continues.then_some(&removed), &mut self.cx);
         let continues = continues && (!is_restored || mutant!(RestoreNotToldToProxy));
         let generation = shelf.generation();
         slog::info!(self.cx.log, "changed to a new generation"; "generation" => generation.0,
             "base_hash" => %shelf.base_hash(), "removed" => removed.len());
         let from = self.cx.file.generation();
         local_file::make_file_current(shelf, durable, &mut self.cx);
+        pack_history::store(&mut self.cx);
         let for_proxies = (continues && self.clients.is_serving()).then_some(&removed);
         self.proxies.on_flipped(from, for_proxies, &self.cx);
         self.scrub.on_verified_file_adopted(&mut self.cx);

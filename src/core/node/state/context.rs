@@ -72,6 +72,7 @@ pub struct Context {
     pub unreported_cut_tails: UnreportedCutTails,
     pub loss_signs: LossSigns,
     pub missing_commits: super::missing_commits::MissingCommits,
+    pub pack_history: super::pack_history::PackHistory,
     pub memory: super::memory::ClusterMemory,
     pub damage: DamagedBlockTable,
     pub tasks: PendingDiskTasks,

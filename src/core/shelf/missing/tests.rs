@@ -6,7 +6,7 @@ use crate::storage::task::FIRST;
 use crate::types::{CommitId, Epoch, Oid};
 
 /// A file with an epoch start for each `s`, and a commit for each `c`. A `.` only lets time pass.
-fn file(history: &str) -> Shelf {
+pub(crate) fn file(history: &str) -> Shelf {
     let mut shelf = Shelf::create(&MemDisk::default(), FIRST).unwrap();
     for (time_us, letter) in (1..).zip(history.chars()).filter(|(_, letter)| *letter != '.') {
         let tip = shelf.tip();

@@ -92,6 +92,16 @@ impl Scenario {
         self.wait_for_client(client);
     }
 
+    /// The client loads the newest object of any client, without a sync before it.
+    pub fn begin_load_of_newest_object(&mut self, client: usize) {
+        let oid = self.newest_object();
+        self.wake(client).recall(oid);
+    }
+
+    pub fn newest_object(&self) -> u64 {
+        self.world.book.newest_object.expect("a client has created an object")
+    }
+
     /// Each client changes a counter of its own, with so much padding. They send their data at the same time.
     pub fn commit_together(&mut self, clients_and_paddings: &[(usize, usize)]) {
         self.prepare_commits(clients_and_paddings);

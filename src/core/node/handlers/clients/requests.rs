@@ -16,11 +16,12 @@ use crate::control::State;
 use crate::durus::progress::Moving;
 use crate::durus::{self, CommitChecker, MasterAnswer, ReadError, SessionAction, UncommittedTail};
 use crate::node::handlers::clients::DurusClientHandler;
+use crate::node::state::pack_history::PackHistory;
 use crate::node::state::{
     Act, Action, Context, DamagedBlockTable, HandlerResult, Input, local_file, members, memory,
     peers, stop, voter,
 };
-use crate::replication::requests::{ReplyEnvelope, RequestEnvelope, put_still_cached};
+use crate::replication::requests::{ReplyEnvelope, RequestEnvelope};
 use crate::replication::wire;
 use crate::shelf::{Shelf, UncachedReadResult};
 use crate::types::{ConnId, Epoch, NodeId, Now, Oid, Seq};
@@ -31,6 +32,7 @@ struct ShelfView<'a> {
     damage: &'a DamagedBlockTable,
     commit_checker: &'a CommitChecker,
     cluster_state: &'a State,
+    pack_history: &'a PackHistory,
     applied_seq: Seq,
     acknowledged_seq: Seq,
 }
@@ -48,6 +50,13 @@ impl durus::CommittedStateView for ShelfView<'_> {
     fn load_as_of_seq(&self, oid: Oid, seq: Seq) -> Result<Option<Option<Bytes>>, ReadError> {
         let unread = |error| self.damage.classify_read_error(self.shelf.generation(), &error);
         self.shelf.load_before(oid, seq).map_err(unread)
+    }
+
+    fn load_removals_since(
+        &self,
+        position: durus::ClientPosition,
+    ) -> Result<Option<Bytes>, ReadError> {
+        Ok(Some(durus::removal_record(self.pack_history.removed_since(position, self.shelf))))
     }
 
     fn visible_seq(&self) -> Seq {
@@ -108,6 +117,7 @@ impl DurusClientHandler {
             damage: &cx.damage,
             commit_checker: cx.file.commit_checker(),
             cluster_state: &cx.control,
+            pack_history: &cx.pack_history,
             applied_seq: cx.file.shelf().indexed(),
             acknowledged_seq: cx.acknowledged_position.seq(),
         };
@@ -187,9 +197,8 @@ impl DurusClientHandler {
             epoch: epoch.0,
             boot: cx.setup.boot.0,
             pools: pools.collect(),
-            told_generation: self.sessions.generation_known_to_clients().0,
+            oldest_generation: self.sessions.oldest_connection_generation().0,
             proxy: None,
-            still_cached: self.sessions.removed_oids_still_cached().map(put_still_cached),
         };
         if !self.master_requests.is_empty() {
             cx.peers.stall_detector_mut().on_request_to_master(cx.now);
@@ -320,7 +329,8 @@ impl DurusClientHandler {
         } else {
             self.sessions.reset_to_position(visible, generation);
         }
-        // The master must learn which generation this node's clients know.
+        self.note_newest_transaction(cx);
+        // The master must learn in which generation this node's connections begin.
         self.master_requests.forget_registration();
         for input in self.startup_queue.take_inputs() {
             self.on_client_input(input, cx);

@@ -15,7 +15,7 @@ use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use super::pieces::{LongRecord, LongRecordSender, NextRecordPart};
-use crate::durus::{OIDS_PER_WORK_SHARE, ReadError};
+use crate::durus::{ClientPosition, OIDS_PER_WORK_SHARE, ReadError, removal_record};
 use crate::node::state::local_file::chain_at;
 use crate::node::state::{Action, Context, HandlerResult, LOADED_WINDOW_BYTES, LOADS_MAX, refuse};
 use crate::replication::requests::encode_oid_set;
@@ -254,11 +254,17 @@ impl ProxyFeedSender {
     fn answer_load(&mut self, load: pb::Load, reads: &mut u64, cx: &mut Context) {
         let shelf = cx.file.shelf();
         let at = Some(Seq(load.seq)).filter(|at| shelf.knows_state(*at)).unwrap_or(self.sent_seq);
-        let oids = load.oids.iter().copied().map(Oid);
+        let oids = Vec::from_iter(load.oids.iter().copied().map(Oid));
+        let question = ClientPosition::asked_about(&oids);
         let mut loaded = pb::Loaded { id: load.id, seq: at.0, ..Default::default() };
         let mut bytes = 0;
-        for oid in oids.clone() {
-            let found = shelf.load_before(oid, at);
+        for &oid in &oids {
+            let found = match question {
+                Some(position) => {
+                    Ok(Some(Some(removal_record(cx.pack_history.removed_since(position, shelf)))))
+                }
+                None => shelf.load_before(oid, at),
+            };
             match found.map_err(|error| cx.damage.classify_read_error(shelf.generation(), &error)) {
                 Ok(Some(Some(unsent_data))) if self.long_records.needs_splitting(&unsent_data) => {
                     if loaded.objects.is_empty() {
@@ -280,7 +286,7 @@ impl ProxyFeedSender {
                     bytes += record.len();
                     let current = shelf.is_unchanged(oid, at, self.sent_seq);
                     loaded.objects.push(pb::Version { record, current });
-                    if bytes < LOAD_REPLY_BYTES_MAX {
+                    if bytes < LOAD_REPLY_BYTES_MAX && question.is_none() {
                         continue;
                     }
                 }
@@ -290,7 +296,7 @@ impl ProxyFeedSender {
                 Err(ReadError::NotCached) => {
                     *reads += 1;
                     let conn = ConnId(FIRST_PROXY_READ_ID + *reads);
-                    let read = shelf.prefetch(&Vec::from_iter(oids), at);
+                    let read = shelf.prefetch(&oids, at);
                     cx.actions.push(Action::Prefetch { conn, read });
                     return self.loads_waiting_for_disk.push((conn, load));
                 }

@@ -109,7 +109,7 @@ impl Starting {
             base_holes: cx.file.shelf().base_unused().cloned(),
             base_oids_end: cx.file.shelf().map_end(),
             file_oids_end: cx.file.shelf().next_free(),
-            packed_oids_end: cx.control.packed_below(),
+            removals: cx.pack_history.removals(cx.file.shelf(), cx.control.packed_below()),
         };
         let oid_limit = cx.control.oid_limit();
         let mut oid_pool = OidPool::new(bounds, oid_limit);

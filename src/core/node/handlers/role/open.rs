@@ -142,14 +142,9 @@ impl OpenMaster {
                 self.propose_pack(from, cx);
                 send_answer(asker, MasterAnswer::Done, cx);
             }
-            Request::PackSeen(generation) => {
+            Request::OldestConnection(generation) => {
                 if check_reported_generation(&asker, generation, cx) {
-                    self.on_clients_notified_of_pack(asker, generation, cx);
-                }
-            }
-            Request::StillCached(cached) => {
-                if check_reported_generation(&asker, cached.generation, cx) {
-                    self.on_still_cached_report(asker, cached, cx);
+                    self.on_older_connections_ended(asker, generation, cx);
                 }
             }
             Request::FirstRoot { session } => {

@@ -18,7 +18,8 @@ use crate::node::state::{
 };
 use crate::pack::{Chase, Job, JobError, JobOutcome, MarkJob, MarkResult};
 use crate::replication::wire;
-use crate::types::{Generation, Seq};
+use crate::shelf::{MAP_SLOTS_MAX, OffsetMapLayout};
+use crate::types::{Generation, Oid, Seq};
 
 /// The stages of the mark. Read `poll_mark`, `seal_or_extend_mark` and `propose_seal`, in this order.
 #[derive(Default, Serialize, Deserialize)]
@@ -84,6 +85,15 @@ const EXTENSION_GAIN_BYTES_MIN: u64 = 4 << 20;
 
 /// The greatest number of bytes that the offset map uses for each object.
 const OFFSET_MAP_SLOT_BYTES: u64 = 8;
+
+/// An upper estimate. Unused oids below the greatest one have slots too, and may be far more than the objects.
+fn offset_map_bytes(marked: &MarkResult) -> u64 {
+    let layout = OffsetMapLayout::new(marked.kept_bytes, marked.kept.max().map(Oid));
+    // The build refuses a larger map, and says why.
+    let layout = layout.filter(|layout| layout.slots <= MAP_SLOTS_MAX);
+    let exact_bytes = layout.map_or(0, |layout| layout.end() - marked.kept_bytes);
+    exact_bytes.max(OFFSET_MAP_SLOT_BYTES * marked.kept.len())
+}
 
 impl PackRun {
     pub(super) fn poll_mark(
@@ -208,7 +218,7 @@ impl PackRun {
                 "dead" => marked.dead.len(), "took_ms" => cx.now.since_ms(self.phase_started_at));
             cx.file.set_dead_oids(Some(std::mem::take(&mut marked.dead)));
             let proposed = RetryTimer::since(cx.now);
-            let kept_bytes = marked.kept_bytes + OFFSET_MAP_SLOT_BYTES * marked.kept.len();
+            let kept_bytes = marked.kept_bytes + offset_map_bytes(&marked);
             self.mark_state.enter(MarkState::Done {
                 pack_seq: marked.p,
                 cut_seq: marked.f,

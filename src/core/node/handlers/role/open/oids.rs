@@ -115,19 +115,17 @@ impl OidAllocator {
     /// How many oids earlier masters have reserved but not allocated, and whether more of them will be usable soon.
     /// That is the case if all nodes are alive and about to register their sessions.
     fn inherited_oid_count(&self, cx: &Context) -> (u64, bool) {
-        let usable = self.pool.leftover_oid_count(false);
-        if self.pool.are_holes_usable() {
-            return (usable, false);
+        let count = self.pool.leftover_oid_count();
+        if self.pool.are_all_hosts_registered() {
+            return (count, false);
         }
         let others = members::other_data_members(cx);
         let all_heard = others.iter().all(|id| peers::is_peer_alive(*id, cx));
         let takes_part =
             |id: &NodeId| cx.peers.health().heartbeat(*id).is_some_and(|beat| beat.takes_part);
-        let will_register = !self.pool.are_all_hosts_registered() && others.iter().all(takes_part);
-        let wait_ms = if will_register { REGISTER_MS_MAX } else { REGISTER_MS };
+        let wait_ms = if others.iter().all(takes_part) { REGISTER_MS_MAX } else { REGISTER_MS };
         let needs_none = self.pool.oids_left_in_blocks() == 0 && self.waiting.is_empty();
         let may_wait = all_heard && (cx.now.since_ms(self.opened_at) < wait_ms || needs_none);
-        let left = if may_wait { self.pool.leftover_oid_count(true) } else { usable };
-        (left, left > usable)
+        if may_wait { (count, count > 0) } else { (0, false) }
     }
 }

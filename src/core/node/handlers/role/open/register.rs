@@ -14,19 +14,17 @@ use packmaster_proto::control::command::Kind as CommandKind;
 use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::control::{ProxyEnrolled, ProxyForgotten};
 use packmaster_proto::replication as pb;
-use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use super::OpenMaster;
 use super::asker::{RequestKey, send_answer};
 use crate::control::PROXIES_MAX;
 use crate::durus::{
-    BLOCK_SESSION_ID, ForwardedCommit, MasterAnswer, OidOwnership, RemovedOidsStillCached,
-    SessionHost, SessionKey,
+    BLOCK_SESSION_ID, ForwardedCommit, MasterAnswer, OidOwnership, SessionHost, SessionKey,
 };
 use crate::node::handlers::role::Role;
 use crate::node::state::{Context, HandlerResult, consensus, loss_signs, refuse};
-use crate::replication::{requests, wire};
+use crate::replication::wire;
 use crate::types::{BootId, Generation, NodeId, Oid};
 
 #[derive(Default, Serialize, Deserialize)]
@@ -71,8 +69,8 @@ struct OidHolderRegistration {
     /// The node that has sent the registration, or passed it on for a proxy.
     via_node: NodeId,
     incarnation: u64,
-    notified_generation: Generation,
-    removed_oids_still_cached: Option<RemovedOidsStillCached>,
+    /// The generation in which its oldest connection began.
+    oldest_generation: Generation,
     /// By session: oids that the session considers unused, although a restore has brought their objects back.
     revived_oids_by_session: BTreeMap<u64, Vec<Oid>>,
 }
@@ -80,14 +78,6 @@ struct OidHolderRegistration {
 impl OidHolderRegistration {
     fn is_sender_of(&self, asker: &RequestKey) -> bool {
         self.boot == asker.boot && self.incarnation == asker.proxy_incarnation
-    }
-
-    /// The removed objects that the holder's clients may still cache. None if all of its clients were notified of this
-    /// generation, or if the set is unknown.
-    fn cached_removed_oids(&self, generation: Generation) -> Option<&RoaringTreemap> {
-        let cached = self.removed_oids_still_cached.as_ref()?;
-        (self.notified_generation < generation && cached.generation == generation)
-            .then_some(&cached.oids)
     }
 }
 
@@ -151,7 +141,7 @@ impl OpenMaster {
         let exists = |oid| shelf.contains(oid);
         let restore = cx.control.last_restore();
         let missed_restore =
-            restore.is_some_and(|restore| restore.generation > register.told_generation);
+            restore.is_some_and(|restore| restore.generation > register.oldest_generation);
         let is_taken = block
             .flat_map(|pool| &pool.oids)
             .map(|oid| Oid(*oid))
@@ -275,17 +265,13 @@ impl OpenMaster {
             revoked.push((BLOCK_SESSION_ID, oids.clone()));
         }
         // No client can know of a generation that the master does not have. Such a number counts as 0.
-        let claimed = Generation(register.told_generation);
-        let notified = if claimed <= shelf.generation() { claimed } else { Generation(0) };
-        // Without a readable set, the master waits until all clients were notified of the pack.
-        let removed_oids_still_cached =
-            register.still_cached.and_then(|cached| requests::still_cached(&cached).ok());
+        let claimed = Generation(register.oldest_generation);
+        let oldest_generation = if claimed <= shelf.generation() { claimed } else { Generation(0) };
         let registered = OidHolderRegistration {
             boot,
             via_node: from,
             incarnation,
-            notified_generation: notified,
-            removed_oids_still_cached,
+            oldest_generation,
             revived_oids_by_session,
         };
         // The requests of an earlier process or incarnation have ended.
@@ -305,60 +291,29 @@ impl OpenMaster {
         self.update_reusable_oids(cx);
     }
 
-    pub(super) fn on_clients_notified_of_pack(
+    pub(super) fn on_older_connections_ended(
         &mut self,
         asker: RequestKey,
         generation: Generation,
         cx: &mut Context,
     ) {
         if let Some(known) = self.registered.0.get_mut(&asker.session_host()) {
-            known.notified_generation = known.notified_generation.max(generation);
+            known.oldest_generation = known.oldest_generation.max(generation);
         }
         self.update_reusable_oids(cx);
         send_answer(asker, MasterAnswer::Done, cx);
     }
 
-    pub(super) fn on_still_cached_report(
-        &mut self,
-        asker: RequestKey,
-        cached: RemovedOidsStillCached,
-        cx: &mut Context,
-    ) {
-        if let Some(known) = self.registered.0.get_mut(&asker.session_host())
-            && cached.generation == cx.file.generation()
-        {
-            known.removed_oids_still_cached = Some(cached);
-        }
-        self.update_reusable_oids(cx);
-        send_answer(asker, MasterAnswer::Done, cx);
-    }
-
-    /// Decides whether holes may be allocated. All nodes and proxies must have registered, so that every session is
-    /// known. Each must also have notified its clients of the objects that the last pack removed, or have reported
-    /// which of these objects its clients may still cache.
+    /// Tells the pool when the oldest connection began, once all nodes and proxies have registered.
     fn update_reusable_oids(&mut self, cx: &mut Context) {
-        let generation = cx.file.generation();
-        let mut hosts =
-            Vec::from_iter(cx.control.data_members().map(|member| SessionHost::Node(member.id)));
-        if !mutant!(ProxyNotAwaited) {
-            hosts.extend(cx.control.proxies().map(|(id, _)| SessionHost::Proxy(id)));
-        }
-        let has_notified = |known: &OidHolderRegistration| {
-            known.notified_generation >= generation
-                || known.cached_removed_oids(generation).is_some()
-                || mutant!(HolesBeforeTold)
-        };
-        let all_registered = hosts.iter().all(|id| self.registered.0.contains_key(id));
-        let all_notified =
-            hosts.iter().all(|id| self.registered.0.get(id).is_some_and(has_notified));
-        let holes_are_safe = all_notified || mutant!(HolesTooEarly);
-        let pool = self.oids.pool_mut();
-        pool.set_usable_sources(all_registered || mutant!(HolesTooEarly), holes_are_safe);
-        let cached =
-            self.registered.0.values().filter_map(|known| known.cached_removed_oids(generation));
-        let cached = cached.cloned().reduce(|all, oids| all | oids);
-        pool.set_still_cached_oids(if !mutant!(HolesBeforeTold) { cached } else { None });
-        if all_registered {
+        let nodes = cx.control.data_members().map(|member| SessionHost::Node(member.id));
+        let proxies = cx.control.proxies().map(|(id, _)| SessionHost::Proxy(id));
+        let hosts = nodes.chain(proxies.filter(|_| !mutant!(ProxyNotAwaited)));
+        let reports = hosts.map(|id| Some(self.registered.0.get(&id)?.oldest_generation));
+        // None, for a host that has not registered, is less than any generation.
+        let oldest = reports.filter(|it| it.is_some() || !mutant!(HolesTooEarly)).min().flatten();
+        self.oids.pool_mut().set_oldest_connection(oldest);
+        if oldest.is_some() {
             self.oids.grant_waiting_requests(&self.registered, cx);
         }
     }

@@ -128,23 +128,18 @@ fn requests_for_oids_of_an_ended_process_are_dropped() {
     assert_eq!((owner.host, owner.conn_number), (SessionHost::Node(NodeId(2)), 3));
 }
 
-/// Regression: beside a client that never synced, each mastership after a pack took a new block.
 #[test]
-fn free_oids_are_used_beside_clients_that_have_not_synced() {
+fn removed_oids_wait_for_the_oldest_connection_of_any_node_and_other_unused_ones_do_not() {
     let mut core = open_master(0, at(0));
-    let base = crate::durus::FileOidBounds { packed_oids_end: Oid(100), ..Default::default() };
+    let generation = core.cx.file.generation();
+    let mut base = crate::durus::FileOidBounds::default();
+    base.removals.add(generation, [1, 3, 4].into());
     *core.role.as_open_master_mut().unwrap().oids.pool_mut() =
         crate::durus::OidPool::new(base, Oid(100));
-    let generation = core.cx.file.generation().0;
-    let cached = |oids: &[u64]| {
-        let oids = crate::replication::requests::encode_oid_set(&oids.iter().collect());
-        Some(pb::StillCached { generation, oids })
-    };
-    let told = pb::Register { boot: 11, told_generation: generation, ..Default::default() };
-    says(&mut core, at(1), 1, Message::Register(told));
-    let idle = pb::Register { boot: 21, still_cached: cached(&[1, 3]), ..Default::default() };
-    says(&mut core, at(1), 2, Message::Register(idle));
-    says(&mut core, at(1), 3, registers(31));
+    let without_clients =
+        pb::Register { boot: 11, oldest_generation: generation.0, ..Default::default() };
+    says(&mut core, at(1), 1, Message::Register(without_clients));
+    says(&mut core, at(1), 2, registers(21));
     let mut oids = |from, message| {
         let mut granted = answers(says(&mut core, at(2), from, message)).into_iter();
         granted.find_map(|(_, answer)| match answer {
@@ -153,16 +148,13 @@ fn free_oids_are_used_beside_clients_that_have_not_synced() {
         })
     };
     let wants = |id| asks(21, id, Ask::NewOids(pb::NewOids { session: 1, count: 3 }));
-    let says_told = |id, generation, still_cached| {
-        asks(21, id, Ask::Told(pb::Told { generation, still_cached }))
-    };
+    let ended = || Ask::OldestConnection(pb::OldestConnection { generation: generation.0 });
     assert_eq!(oids(2, wants(1)), None, "nothing is known of the clients of node 3");
-    let report = Ask::Told(pb::Told { generation: 0, still_cached: cached(&[4]) });
-    assert_eq!(oids(3, asks(31, 1, report)), Some(vec![0, 2, 5]));
-    oids(2, says_told(2, generation, None));
-    assert_eq!(oids(2, wants(3)), Some(vec![6, 7, 8]), "node 3 still has idle clients");
-    oids(3, asks(31, 2, Ask::Told(pb::Told { generation, still_cached: None })));
-    assert_eq!(oids(2, wants(4)), Some(vec![4, 3, 1]));
+    assert_eq!(oids(3, registers(31)), Some(vec![0, 2, 5]));
+    oids(2, asks(21, 2, ended()));
+    assert_eq!(oids(2, wants(3)), Some(vec![6, 7, 8]), "node 3 still has older connections");
+    oids(3, asks(31, 1, ended()));
+    assert_eq!(oids(2, wants(4)), Some(vec![1, 3, 4]));
 }
 
 /// Regression: the answer named the process that had registered last. Its numbers begin
