@@ -46,6 +46,8 @@ pub struct FileSizes {
     pub is_mark_overrated: bool,
     /// The old versions that the index has counted since the mark. This may be too high.
     pub replaced_bytes: u64,
+    /// The most that held-back oids take in the offset map. It counts as live, but users do not plan a disk for it.
+    pub held_back_bytes: u64,
     /// A pack that frees less never helps.
     pub gain_bytes_min: u64,
 }
@@ -172,7 +174,8 @@ impl Line {
 
     fn need_of_unknown_garbage(&self, capacity_bytes: u64, commit_bytes: u64) -> Option<Need> {
         let sizes = &self.sizes;
-        let quarter_bytes = capacity_bytes.saturating_sub(FREE_BYTES_MIN) / 4;
+        let quarter_bytes =
+            capacity_bytes.saturating_sub(FREE_BYTES_MIN) / 4 + sizes.held_back_bytes;
         let marked_bytes = sizes.mark.map_or(quarter_bytes, |mark| mark.live_bytes);
         let is_promised = marked_bytes <= quarter_bytes
             || sizes.is_mark_overrated

@@ -4,11 +4,15 @@
 //! Stock clients play each case (python/pack_objects.py) against a stock `durus -s` and against a cluster, spread over
 //! its nodes. What they see must be the same. Where a cluster is safer, the test says why.
 
-use cluster_tests::cluster::Cluster;
+use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::ports::Ports;
 use cluster_tests::proxy::Proxy;
+use cluster_tests::wait::LONG_LIMIT;
 use cluster_tests::{python, stock};
+use packmaster_core::durus::HELD_BACK_OIDS_MAX;
 use serde_json::{Value, json};
+
+use crate::faults::real_faults::small_disks;
 
 fn play(case: &str, ports: &str) -> Value {
     python::run("pack_objects.py", &[case, "--ports", ports])
@@ -69,14 +73,31 @@ fn free_oids_are_reused_the_highest_first() {
     assert_eq!(saw["descending"], true);
 }
 
-/// Neither server gives out an oid while a client may still take it for the old object. A cluster wastes less: stock
-/// Durus discards every free oid that it skips for this reason, until the next pack; a cluster gives it out once all
-/// clients were told.
+/// A cluster is safer. It gives the oid out again only when the client that may have kept the object has left.
 #[test]
-fn no_removed_oid_is_reused_before_every_client_was_told() {
-    let (theirs, ours) = both("no_reuse_before_told");
-    assert_eq!(theirs, json!({"reused before the sync": [], "reused after the sync": false}));
-    assert_eq!(ours, json!({"reused before the sync": [], "reused after the sync": true}));
+fn a_kept_object_does_not_become_another_one() {
+    let (theirs, ours) = both("kept_object");
+    assert_eq!(theirs, json!({"kept object": "new", "reused": true}));
+    assert_eq!(ours, json!({"kept object": "ReadConflictError", "reused": true}));
+}
+
+/// The live data is one object, so the disk has the least size that the guide recommends. No commit may be refused.
+#[test]
+#[ignore = "the long run"]
+fn long_run_held_back_oids_are_bounded_and_fill_no_disk() {
+    if !small_disks("held-back oids") {
+        return;
+    }
+    let cluster = Builder::default().nodes(1).small_disks_mib(33).start();
+    let objects = (2 * HELD_BACK_OIDS_MAX).to_string();
+    let arguments = ["--port", &cluster.durus_ports(&[0]), "--objects", &objects];
+    let saw = python::run_within("churn.py", &arguments, LONG_LIMIT);
+    let number = |value: &Value| value.as_u64().unwrap_or_else(|| panic!("{saw}"));
+    assert!(number(&saw["first reuse"]["after objects"]) >= HELD_BACK_OIDS_MAX, "{saw}");
+    assert!(number(&saw["first reuse"]["lowest oid"]) < 100, "{saw}");
+    // The disk cannot hold a million objects that no pack has removed yet.
+    assert!(number(&saw["greatest oid"]) < HELD_BACK_OIDS_MAX + 1_000_000, "{saw}");
+    cluster.finish();
 }
 
 /// Regression: the greatest oid grew by a block of 16,384 with each pack.
@@ -88,7 +109,7 @@ fn long_run_oids_stay_small_beside_idle_clients_of_nodes_and_a_proxy() {
     let ports = format!("{},{}", cluster.durus_ports(&[0, 1, 2]), proxy.address.port());
     let saw = play("idle_clients", &ports);
     let count = |key: &str| saw[key].as_u64().expect("the result has this count");
-    assert!(count("greatest oid") < 16_384 && count("reused") > 0, "{saw}");
+    assert!(count("greatest oid") < 16_384 && count("reused") == 0, "{saw}");
     assert_eq!(saw["reused while cached"], json!([]));
     assert_eq!([&saw["before the sync"], &saw["told"]], [true, true]);
     drop(proxy);
@@ -137,12 +158,4 @@ fn a_change_of_a_dead_object_is_a_conflict() {
     let saw = same("change_of_a_dead_object");
     assert_eq!(saw["commit"], "WriteConflictError");
     assert_eq!(saw["load by a new client"], "DurusKeyError");
-}
-
-/// The same with both, and no server can prevent it: a client that was told of a removed object, and keeps its ghost,
-/// reads the new object that has the oid now.
-#[test]
-fn a_removed_oid_is_reused_after_its_old_holders_were_told() {
-    let saw = same("reused_oid");
-    assert_eq!(saw["newest object"], "new");
 }

@@ -4,6 +4,7 @@ use packmaster_proto::control::GarbageMark;
 use serde::{Deserialize, Serialize};
 
 use super::LocalFile;
+use crate::durus::HELD_BACK_OIDS_MAX;
 use crate::node::state::Context;
 use crate::policy::pack_room::FileSizes;
 
@@ -54,6 +55,9 @@ impl LocalFile {
     }
 }
 
+/// In a file below 4 GiB. Beside a larger one, held-back oids do not matter.
+const HELD_BACK_SLOT_BYTES: u64 = 4;
+
 /// None if nodes do not watch their space.
 pub fn file_sizes(cx: &Context) -> Option<FileSizes> {
     let gain_bytes_min = cx.setup.timing.pack_gain_bytes_min?;
@@ -69,6 +73,7 @@ pub fn file_sizes(cx: &Context) -> Option<FileSizes> {
         is_mark_overrated: mark.is_some_and(|mark| mark.origin == MarkOrigin::Pack),
         replaced_bytes: mark
             .map_or(0, |mark| indexed_bytes.saturating_sub(mark.indexed_garbage_bytes)),
+        held_back_bytes: cx.file.shelf.map_end().0.min(HELD_BACK_OIDS_MAX) * HELD_BACK_SLOT_BYTES,
         gain_bytes_min,
     })
 }
