@@ -35,13 +35,13 @@ class KeptObjects:
     def __init__(self) -> None:
         #: By oid.
         self.unverified: dict[bytes, weakref.ref[PersistentObject]] = {}
+        #: The oids that were retired since a commit began, or None outside a commit. Its records may refer to them.
+        self.retired_in_commit: set[bytes] | None = None
         self._connection: weakref.ref[Connection] | None = None
         self._objects = CachedObjects({})
         # Every cached object exists at this position, unless it is unverified, or was loaded from a link without one.
         self._position: bytes | None = None
         self._had_position = False  # Of the last link.
-        # The oids of the objects that were retired during the present commit. Its records may refer to them.
-        self._retired_in_commit: set[bytes] | None = None
 
     def serves(self, connection: Connection) -> bool:
         return connection.cache.objects is self._objects
@@ -99,17 +99,11 @@ class KeptObjects:
             self._retire(instance, oid)
         self.unverified.pop(oid, None)
 
-    def begin_commit(self) -> None:
-        self._retired_in_commit = set()
-
-    def end_commit(self) -> None:
-        self._retired_in_commit = None
-
     def conflict(self, records: Mapping[bytes, bytes]) -> WriteConflictError | None:
         """The error for a commit whose transaction has used, changed or referred to a retired object."""
         if self._connection and (connection := self._connection()) is not None and connection.invalid_oids:
             return WriteConflictError(list(connection.invalid_oids))
-        gone = self._retired_in_commit
+        gone = self.retired_in_commit
         for oid, record in records.items():
             # Durus sorts the references, so the greatest oid is at the end of a record.
             if oid == RETIRED_OID or (record.endswith(RETIRED_OID) and unpack_record(record)[2]):
@@ -134,8 +128,8 @@ class KeptObjects:
                 self._retire(instance, oid)
 
     def _retire(self, instance: PersistentObject, oid: bytes) -> None:
-        if self._retired_in_commit is not None:
-            self._retired_in_commit.add(oid)
+        if self.retired_in_commit is not None:
+            self.retired_in_commit.add(oid)
         if self._connection and (connection := self._connection()) is not None:
             retire(connection, instance, oid)
         self._objects.forget_displaced(instance)

@@ -33,6 +33,7 @@ _Result = TypeVar("_Result")
 Answer = tuple[bytes, "bytes | None"]
 
 _VERSION = (1).to_bytes(4, "big")
+_NO_CHANGES = bytes(4)
 _CHUNK_BYTES_MAX = 1 << 16
 _OIDS_PER_REQUEST = 32
 # With a number of bytes (4, big-endian), this is the last oid of a bulk load whose oids after the first are optional.
@@ -69,7 +70,7 @@ class Link:
     """The socket, and what is valid only as long as it lasts.
 
     When it ends, the cluster gives its unused oids to other clients, and nobody reports changes of its fetched records.
-    Only the process that has opened it can send or receive.
+    Only the process that has opened it can begin a request.
     """
 
     owner_pid: int | None
@@ -120,6 +121,8 @@ class Link:
                     raise
 
     def send(self, data: bytes) -> None:
+        if self.owner_pid != getpid():
+            raise LinkError("the link belongs to another process")
         # With `sendall`, the timeout would limit the whole transfer instead of the silence.
         sent = 0
         while sent < len(data):
@@ -165,6 +168,8 @@ class Link:
                 notice = count + self.read(1 + _POSITION_BYTES)
                 self.position, count = notice[1:-4], notice[-4:]
         self.sync_count += 1
+        if count == _NO_CHANGES:
+            return []
         changed: list[bytes] = split_oids(self._read_long(8 * int.from_bytes(count, "big")))
         self.ahead.discard(changed)
         return changed
@@ -275,7 +280,10 @@ class Link:
             raise LinkError("unexpected data after the answers to a bulk load")
 
     def _read_answer(self, status: bytes) -> Answer:
-        return status, self._read_long(int.from_bytes(self.read(4), "big")) if status == b"O" else None
+        if status != b"O":
+            return status, None
+        length = int.from_bytes(self.read(4), "big")
+        return status, self.read(length) if length <= _CHUNK_BYTES_MAX else self._read_long(length)
 
     def _read_sibling(self, oid: bytes) -> None:
         length = int.from_bytes(self.read(4), "big")
@@ -328,8 +336,6 @@ class Link:
 
     def _call(self, function: Callable[[Any], _Result], argument: object) -> _Result:
         """Makes a socket call, and turns its failure into a `LinkError`."""
-        if self.owner_pid != getpid():
-            raise LinkError("the link belongs to another process")
         start = time.monotonic()
         try:
             return function(argument)

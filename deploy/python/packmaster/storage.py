@@ -44,7 +44,8 @@ from .link import Answer, Link, LinkError
 from .outcome import Outcome, note_unknown_outcome
 from .read_ahead import Credit, ReadAhead
 
-_OID_MAX = 2**64 - 1
+# Below the oid of retired objects.
+_PLACEHOLDER_MAX = 2**64 - 2
 _RETRY_PAUSE_S = 0.1
 # How often the data of one commit is sent at most. After a refusal the node reserves the next try, so two nearly always do.
 _SENDS_MAX = 4
@@ -185,7 +186,7 @@ class ClientStorage(Storage):
             return changed
         self._take_back()
         self._records, self._outcome = None, Outcome.NOT_STORED
-        self._kept.end_commit()
+        self._kept.retired_in_commit = None
         if self._link is not None and self._link.is_idle:
             try:
                 return self._exchange(self._sync_after_transaction, connection)
@@ -203,17 +204,18 @@ class ClientStorage(Storage):
                 raise
             # `Connection` takes oids back from new objects only if `end` raises the conflict. This placeholder lets the
             # commit get there. It is never sent.
-            oid = int8_to_str(_OID_MAX - len(self._new_objects))
+            oid = int8_to_str(_PLACEHOLDER_MAX - len(self._new_objects))
         if call:
             self._new_objects.append((call["self"].connection, call["obj"], oid))
         return oid
 
     def begin(self) -> None:
-        self._take_back()
+        if self._new_objects:
+            self._take_back()
         if self._outcome is Outcome.STORED:
             self._outcome = Outcome.NOT_STORED
         self._records = {}
-        self._kept.begin_commit()
+        self._kept.retired_in_commit = set()
 
     def store(self, oid: bytes, record: bytes) -> None:
         self._records[oid] = record
@@ -305,7 +307,7 @@ class ClientStorage(Storage):
             if conflict:
                 raise conflict
             self._outcome, self._new_objects = Outcome.STORED, []
-            self._kept.end_commit()
+            self._kept.retired_in_commit = None
         except BaseException as error:
             if self._outcome is Outcome.UNKNOWN:
                 self._end_link(self._link, error)
