@@ -191,8 +191,9 @@ class ForkInPython(AnyFork):
         self.assert_added(31)
 
 
-class Gunicorn(unittest.TestCase):
+class Gunicorn(Base):
     def test_shop_that_is_used_before_the_fork(self):
+        transact(self.other, lambda root: root.clear())
         (cluster.dir / "warm.py").write_text("from shop import *\ntransact(list_orders)\n")
         with socket.create_server((HOST, 0)) as listener, contextlib.ExitStack() as stack:
             options = ["--preload", "--threads=1", "--log-level=warning", f"--bind=fd://{listener.fileno()}"]
@@ -206,6 +207,7 @@ class Gunicorn(unittest.TestCase):
             stack.callback(server.wait)
             stack.callback(server.terminate)
             url, numbers = "http://{}:{}/orders".format(*listener.getsockname()), {}
+            listener.close()
             opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
             def order(keys):

@@ -190,7 +190,8 @@ class Tests(unittest.TestCase):
         client.abort()
         self.assertEqual(client.root["a"].value, 0)
         relay.node.sendall(relay.withheld)
-        self.assertEqual(relay.node.recv(34, socket.MSG_WAITALL)[::33], b"PO")
+        self.assertEqual(relay.node.recv(1), b"P")
+        self.assertEqual(relay.node.recv(33, socket.MSG_WAITALL)[-1:], b"O")
         client.root["a"].value += 1
         self.assertRaises(WriteConflictError, client.commit)
         self.assertEqual(self.stored("a"), 1)
