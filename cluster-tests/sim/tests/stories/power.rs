@@ -11,6 +11,7 @@ const IN_SECOND: Unsynced = HoleAt(COMMIT_BYTES * 3 / 2);
 fn tear(cluster: &mut Scenario, outcomes: &[(usize, Unsynced)]) {
     let clients = [(); 2].map(|()| (cluster.add_client(cluster.master()), COMMIT_BYTES));
     cluster.prepare_commits(&clients);
+    cluster.pass_file_check();
     cluster.hang_syncs();
     clients.iter().for_each(|(client, _)| cluster.send_prepared_commit(*client));
     let writers = outcomes.iter().filter(|(_, unsynced)| !matches!(unsynced, Lost));

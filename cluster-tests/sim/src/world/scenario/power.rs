@@ -1,12 +1,14 @@
 //! Power failures in the middle of commits, and damage that looks like one.
 
 use std::ops::Range;
+use std::time::Duration;
 
+use packmaster_core::delays::FILE_CHECK_EVERY_MS;
 use packmaster_core::storage::synced;
 use packmaster_core::storage::task::{CURRENT, DiskTask};
 use packmaster_core::types::Generation;
 
-use super::{INDEFINITELY, PATIENCE, Scenario, as_us};
+use super::{INDEFINITELY, PATIENCE, Scenario, as_us, millis};
 use crate::disk::SECTOR;
 use crate::ledger::DiskCondition;
 use crate::parse;
@@ -23,6 +25,12 @@ pub enum Unsynced {
 }
 
 impl Scenario {
+    /// Waits until the nodes have checked their files, so that no such task comes between the next appends.
+    pub fn pass_file_check(&mut self) {
+        let period_us = FILE_CHECK_EVERY_MS * 1000;
+        self.pass(Duration::from_micros(period_us - self.world.now % period_us) + millis(10));
+    }
+
     /// No append is synced from now on, until [`Scenario::cut_power`].
     pub fn hang_syncs(&mut self) {
         self.world.syncs_hang_until = self.world.now + as_us(PATIENCE);
