@@ -472,6 +472,12 @@ impl World {
             () if is(CloseReason::ProxyForgotten) && may_be_forgotten => {
                 "client of a forgotten proxy"
             }
+            () if reason.contains("this node is missing commits")
+                && self.has_rolled_back
+                && self.options.nodes == 1 =>
+            {
+                "proxy's client commits before a single node's loss is accepted"
+            }
             () if is(CloseReason::Revoked) && self.has_rolled_back => {
                 "proxy's client has an oid of a lost history"
             }
