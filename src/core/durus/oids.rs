@@ -273,10 +273,12 @@ impl OidPool {
         node.oids_by_session.entry(key.conn_number).or_default().oids.insert(oid.0);
     }
 
-    fn return_to_pool(&mut self, oids: RoaringTreemap) {
+    fn return_to_pool(&mut self, mut oids: RoaringTreemap) {
         for oid in &oids {
             self.session_by_oid.remove(&Oid(oid));
         }
+        // A node that was away may have registered an oid that its session has stored, and a pack has removed since.
+        self.inherited.leave_out_held_back(&mut oids);
         self.returned_oids |= oids;
     }
 

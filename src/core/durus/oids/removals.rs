@@ -81,6 +81,10 @@ impl HeldBackOids {
         self.recent.take_up_to(generation) | self.surplus.take_up_to(generation)
     }
 
+    pub fn sets(&self) -> impl Iterator<Item = &RoaringTreemap> {
+        self.recent.0.iter().chain(&self.surplus.0).map(|(_, oids)| oids)
+    }
+
     /// Takes an oid beyond the bound, of those that were removed first.
     pub fn take_surplus(&mut self) -> Option<Oid> {
         while self.surplus.0.pop_front_if(|(_, oids)| oids.is_empty()).is_some() {}

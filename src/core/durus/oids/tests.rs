@@ -208,3 +208,13 @@ fn oids_beyond_the_bound_are_used_before_the_greatest_oid_grows() {
     let mut pool = pool_after_packs(&[3, 4], &[[3, 4].into(), (7..end).collect()], end + 100);
     assert_eq!(take(&mut pool, key(N1, 1), 1, 3, &rooted), [3, 4, end]);
 }
+
+#[test]
+fn a_removed_oid_stays_held_back_if_a_session_that_has_stored_it_ends_without_knowing() {
+    let mut pool = pool_after_packs(&[4], &[[4].into()], 100);
+    assert_eq!(pool.register_host_oids(N2, BOOT, &[(1, vec![Oid(4), Oid(50)])], &rooted), []);
+    pool.free_session_oids(key(N2, 1));
+    assert_eq!(take(&mut pool, key(N1, 1), 1, 2, &rooted), [50, 7]);
+    pool.set_oldest_connection(Some(Generation(2)));
+    assert_eq!(take(&mut pool, key(N1, 1), 2, 1, &rooted), [4]);
+}

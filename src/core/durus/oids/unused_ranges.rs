@@ -52,6 +52,10 @@ impl InheritedOids {
         self.among_removed |= released;
     }
 
+    pub fn leave_out_held_back(&self, oids: &mut RoaringTreemap) {
+        self.held_back.sets().for_each(|held| *oids -= held);
+    }
+
     pub fn take_hole(&mut self) -> Option<Oid> {
         self.holes.take_next_hole()
     }
