@@ -90,8 +90,15 @@ impl PackHistory {
     }
 
     /// The oids that packs have removed since a client had this position. None if any oid may name another object.
-    pub fn removed_since(&self, position: ClientPosition, shelf: &Shelf) -> Option<RoaringTreemap> {
-        let is_known = (self.complete_since..=shelf.generation()).contains(&position.generation);
+    /// The client continues at `visible`, so later transactions do not count: they may still be lost.
+    pub fn removed_since(
+        &self,
+        position: ClientPosition,
+        visible: Seq,
+        shelf: &Shelf,
+    ) -> Option<RoaringTreemap> {
+        let is_known = (self.complete_since..=shelf.generation()).contains(&position.generation)
+            && position.newest.seq <= visible;
         (is_known && self.has_transaction(position.newest, shelf))
             .then(|| self.removals.after(position.generation))
     }

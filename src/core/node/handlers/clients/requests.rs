@@ -56,7 +56,8 @@ impl durus::CommittedStateView for ShelfView<'_> {
         &self,
         position: durus::ClientPosition,
     ) -> Result<Option<Bytes>, ReadError> {
-        Ok(Some(durus::removal_record(self.pack_history.removed_since(position, self.shelf))))
+        let removed = self.pack_history.removed_since(position, self.applied_seq, self.shelf);
+        Ok(Some(durus::removal_record(removed)))
     }
 
     fn visible_seq(&self) -> Seq {

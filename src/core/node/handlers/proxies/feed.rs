@@ -261,7 +261,8 @@ impl ProxyFeedSender {
         for &oid in &oids {
             let found = match question {
                 Some(position) => {
-                    Ok(Some(Some(removal_record(cx.pack_history.removed_since(position, shelf)))))
+                    let removed = cx.pack_history.removed_since(position, self.sent_seq, shelf);
+                    Ok(Some(Some(removal_record(removed))))
                 }
                 None => shelf.load_before(oid, at),
             };

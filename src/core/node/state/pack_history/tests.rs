@@ -11,10 +11,11 @@ fn position(shelf: &Shelf, seq: u64) -> ClientPosition {
 fn a_position_in_lost_commits_proves_nothing() {
     let (lost, own) = (file("scccc"), file("scc...scc"));
     let history = PackHistory::beginning_with(own.generation());
-    let knows = |seq| history.removed_since(position(&lost, seq), &own).is_some();
+    let knows = |seq| history.removed_since(position(&lost, seq), Seq(6), &own).is_some();
     assert_eq!([1, 3, 4, 5].map(knows), [true, true, false, false]);
     let later = ClientPosition { generation: Generation(2), ..position(&own, 3) };
-    assert_eq!(history.removed_since(later, &own), None);
+    assert_eq!(history.removed_since(later, Seq(6), &own), None);
+    assert_eq!(history.removed_since(position(&own, 6), Seq(5), &own), None, "it is not committed");
 }
 
 #[test]
