@@ -13,12 +13,22 @@ use crate::{judge as history, oids};
 /// For how long the node from a snapshot runs alone, in microseconds. No fault of a proxy lasts so long.
 const ALONE_US: u64 = 6_000_000;
 const ACCEPT_EVERY_US: u64 = 200_000;
+/// By then, the faults have ended and every proxy has returned.
+const ACCEPTING_S: u64 = 20;
 
 impl World {
     /// Takes simultaneous snapshots of all disks, runs for a while, and rolls the disks back to the snapshots.
     pub(super) fn roll_all_back(&mut self) {
-        if self.roll_all_back_after(World::run_history_that_gets_lost) {
-            self.keep_proxies_away();
+        if !self.roll_all_back_after(World::run_history_that_gets_lost) {
+            return;
+        }
+        self.keep_proxies_away();
+        // A single node takes no commits from when a proxy shows it the loss until its operator accepts that.
+        if self.hosts.len() == 1 {
+            for second in 1..=ACCEPTING_S {
+                let verb = Verb::AcceptLoss(AcceptLoss {});
+                self.at(second * 1_000_000, Event::Repair { by: 0, verb });
+            }
         }
     }
 
