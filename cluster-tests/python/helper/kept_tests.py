@@ -97,7 +97,7 @@ class Base(unittest.TestCase):
             self.assertRaises(ReadConflictError, setattr, cell, "value", "changed")
             client.abort()
             client.root["link"] = cell
-            self.assertRaises(WriteConflictError, client.commit)
+            self.assertRaisesRegex(WriteConflictError, "uses a retired object", client.commit)
         client.abort()
         new = client.root.get("new", [])
         self.assertEqual([each.value for each in new], ["new"] * len(new))

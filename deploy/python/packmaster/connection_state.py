@@ -15,7 +15,7 @@ from types import CodeType
 from typing import Any, NoReturn
 
 from durus.connection import Connection
-from durus.error import ReadConflictError
+from durus.error import ReadConflictError, WriteConflictError
 from durus.persistent import GHOST, UNSAVED, ConnectionBase, PersistentObject
 
 #: The oid of retired objects. No stored object has it, and nodes refuse references to it.
@@ -30,6 +30,13 @@ class RetiredObject(ReadConflictError):
 
     def __str__(self) -> str:
         return "this object was kept while a pack, a restore or a loss of commits removed it: start again from the root"
+
+
+class RetiredObjectUsed(WriteConflictError):
+    """A commit has changed a retired object, or refers to one."""
+
+    def __str__(self) -> str:
+        return f"the commit uses a retired object, and is not stored; {RetiredObject()}"
 
 
 class _NoConnection(ConnectionBase):

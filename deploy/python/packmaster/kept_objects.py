@@ -22,7 +22,7 @@ from durus.serialize import split_oids, unpack_record
 from durus.utils import loads
 
 from .cached_objects import CachedObjects
-from .connection_state import RETIRED_OID, dismiss, retire
+from .connection_state import RETIRED_OID, RetiredObjectUsed, dismiss, retire
 from .link import Answer, Link
 
 #: An object of a commit in progress, with the oid that it was given.
@@ -107,9 +107,9 @@ class KeptObjects:
         for oid, record in records.items():
             # Durus sorts the references, so the greatest oid is at the end of a record.
             if oid == RETIRED_OID or (record.endswith(RETIRED_OID) and unpack_record(record)[2]):
-                return WriteConflictError([RETIRED_OID])
+                return RetiredObjectUsed([RETIRED_OID])
             if gone and (found := gone.intersection([oid, *split_oids(unpack_record(record)[2])])):
-                return WriteConflictError(list(found))
+                return RetiredObjectUsed(list(found))
         return None
 
     def _ask(self, link: Link) -> Container[bytes] | None:

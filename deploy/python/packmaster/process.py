@@ -20,14 +20,15 @@ class Resource(Protocol):
         """Closes the descriptors of this process, and sends nothing."""
 
 
-_resources: weakref.WeakSet[Resource] = weakref.WeakSet()
+# No WeakSet: its callback is Python code, which would swallow an exception from a signal handler.
+_resources: set[weakref.ref[Resource]] = set()
 _random_numbers: dict[int, int] = {}  # By process id.
 
 
 def own(resource: Resource) -> None:
     """Makes this process the owner. A child closes its copy, which would keep the owner's session open."""
     resource.owner_pid = os.getpid()
-    _resources.add(resource)
+    _resources.add(weakref.ref(resource, _resources.discard))
 
 
 def random_number() -> int:
@@ -38,7 +39,7 @@ def random_number() -> int:
 
 def _disown_all() -> None:
     _random_numbers.clear()
-    for resource in list(_resources):
+    for resource in filter(None, [reference() for reference in list(_resources)]):
         resource.owner_pid = None
         with contextlib.suppress(Exception):
             resource.close()
