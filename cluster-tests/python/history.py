@@ -142,6 +142,14 @@ class ReadAheadStorage(Recording, packmaster.ClientStorage):
         self.counts['fetched_ahead'] += bool(self._link) and oid in self._link.ahead._records
         return super().load(oid)
 
+    def _sync_within_transaction(self, link):
+        asked = now()
+        changed, conflict = super()._sync_within_transaction(link)
+        # The `Connection` has got these changes, but `sync` raises the conflict in place of returning them.
+        if conflict:
+            self.record.line('sync', t=(asked, now()), oids=[cells.number(oid) for oid in changed])
+        return changed, conflict
+
     def _connect(self):
         if self._loss:
             raise ConnectionError(self._loss)
