@@ -75,25 +75,32 @@ fn each_exceeded_limit_disconnects_the_client_and_is_logged_and_counted() {
         [&b"B"[..], &count.to_be_bytes()].concat().into_iter().chain(oids).collect::<Vec<u8>>()
     };
     let commit = |records: &[(u64, Vec<u8>)]| [b"C", &commit_data(records)[..]].concat();
-    // This client loads 70,000 objects that do not exist, with oids far apart, so that the list of them is long. Then
+    // One client loads 70,000 objects that do not exist, with oids far apart, so that the list of them is long. Then
     // it loads one that exists.
     let wide = |nth: u64| (0..50).flat_map(move |n| ((50 * nth + n + 1) << 32).to_be_bytes());
     let wide = |nth| [b"B\0\0\0\x32".to_vec(), wide(nth).collect()].concat();
-    let much_read = (0..1400).flat_map(wide).chain(*b"L\0\0\0\0\0\0\0\x01").collect();
     let many: Vec<_> = (0..21).map(|oid| (oid, record(oid, b"x", &[]))).collect();
     let offences = [
         ("transaction_bytes_max", [&b"C"[..], &100_000_u32.to_be_bytes()].concat()),
         ("record_bytes_max", commit(&[(1, record(1, &[0; 40_000], &[]))])),
         ("objects_per_transaction_max", commit(&many)),
         ("bulk_oids_max", bulk(51, 1)),
-        ("session_bytes_max", much_read),
+        ("session_bytes_max", b"L\0\0\0\0\0\0\0\x01".to_vec()),
         ("unused_oids_max", b"M\xffM\xff".to_vec()),
     ];
     for (limit, bytes) in &offences {
-        let mut offender = connect(to);
+        // For a stock client, which sends its version, a bulk load ends at the first missing object.
+        let mut offender = Client::connect_silent(to).expect("connect");
         let from = offender.address().to_string();
         // A first read would wait for a sync, and what is sent meanwhile would exceed `input_buffered_bytes_max`.
         offender.sync().expect("sync");
+        // So does each load of a missing object.
+        for nth in (0..1400).filter(|_| *limit == "session_bytes_max") {
+            let Ok(answer) = offender.send(&wide(nth)).and_then(|()| offender.receive()) else {
+                break;
+            };
+            assert_eq!(answer, [b'K'; 50]);
+        }
         // The node may close the connection before it has read everything.
         let _ = offender.send(bytes);
         assert!(offender.is_closed_soon(), "{limit}: the client is still connected");
