@@ -1,6 +1,6 @@
 //! The oid of a removed object is held back while a connection lives that began before the removal.
 //!
-//! * There is one oid. Each host, a node or a proxy, has at most one connection, which keeps every object that it loads.
+//! * There is one oid. Each host, a node or a proxy, has at most one connection, which keeps all that it loads.
 //! * A host reports the generation in which its connection began, or else the one that it has reached. A report may be
 //!   late, since the master keeps the last one.
 //! * The bound on held oids is left out: it gives the property up on purpose.
