@@ -101,8 +101,7 @@ fn a_client_that_waits_for_its_share_still_counts_as_a_stock_client() {
     assert_eq!(node.sent(A), [found(&record(1, b"old")), b"K".to_vec()].concat());
     // Only a client that sends a command before it has the whole answer does not wait.
     node.send(A, &bulk(&[1; 300]));
-    node.send(A, &bulk(&[1, 77, 3]));
-    node.run_queued_work();
+    node.send_and_confirm(A, &bulk(&[1, 77, 3]));
     node.sent(A);
     node.send_and_confirm(A, &bulk(&[77, 77]));
     assert_eq!(node.sent(A), b"KK");
