@@ -19,7 +19,11 @@ def static_binary():
         return BINARY
     lines = run('cargo', 'build', '--workspace', '--bins', '--message-format=json', cwd=ROOT, timeout=None).splitlines()
     artifacts = [it for it in map(json.loads, lines) if it['reason'] == 'compiler-artifact']
-    libraries = {it['target']['name']: file for it in artifacts for file in it['filenames'] if file.endswith('.rlib')}
+    files = [(it['target']['name'], file) for it in artifacts for file in it['filenames']]
+    # Cargo gives each library a directory of its own, and keeps its metadata out of the rlib.
+    directories = {os.path.dirname(file) for _, file in files}
+    externs = [f'--extern={name}={file}' for name, file in files
+               if name in ['packmaster_cli', 'packmaster_server', 'clap'] and file.endswith(('.rlib', '.rmeta'))]
     built = next(it['executable'] for it in artifacts if it['executable'] and it['target']['name'] == 'packmaster')
     assert os.path.samefile(built, BINARY), f'PACKMASTER_BIN must be static, or {built}'
     output = CACHE / 'static' / 'packmaster'
@@ -27,8 +31,7 @@ def static_binary():
         output.parent.mkdir(exist_ok=True)
         package = tomllib.loads((ROOT / 'Cargo.toml').read_text())['workspace']['package']
         run('rustc', 'src/main.rs', '--crate-name=packmaster', f'--edition={package["edition"]}', '-o', output,
-            '-Ctarget-feature=+crt-static', '-Cstrip=debuginfo', f'-Ldependency={os.path.dirname(libraries["clap"])}',
-            *(f'--extern={name}={libraries[name]}' for name in ['packmaster_cli', 'packmaster_server', 'clap']),
+            '-Ctarget-feature=+crt-static', '-Cstrip=debuginfo', *(f'-Ldependency={it}' for it in directories), *externs,
             cwd=ROOT, timeout=None,
             env=dict(os.environ, CARGO_PKG_NAME='packmaster', CARGO_PKG_VERSION=package['version']))
     return output
