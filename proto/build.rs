@@ -30,6 +30,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         .boxed(".packmaster.control.ArchiveReport.verification")
         .boxed(".packmaster.control.Process.container")
         .boxed(".packmaster.control.Process.memory")
+        .boxed(".packmaster.control.Process.exposure")
         .boxed(".packmaster.proxy.Ping.oversized_commit")
         .boxed(".packmaster.proxy.Ping.seen")
         .boxed(".packmaster.control.RestoreSource.upload_end")

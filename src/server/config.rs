@@ -47,8 +47,8 @@ pub(crate) use ports::HttpAccessRules;
 pub use ports::Listener;
 pub(crate) use proxy::ProxyConfig;
 pub use proxy::RawProxy;
-pub(crate) use raw::{RawAllow, RawCtl, RawHttp, RawListener, RawLog, RawUnix};
-pub use raw::{RawConfig, RawListen, RawMember, RawTiming, RawTls};
+pub(crate) use raw::{RawAllow, RawCtl, RawHttp, RawListener, RawLog};
+pub use raw::{RawConfig, RawListen, RawMember, RawTiming, RawTls, RawUnix};
 pub use units::OneOrMore;
 pub(crate) use units::{ByteSize, DurationValue};
 
@@ -125,10 +125,10 @@ pub struct Listen {
 /// How the peer port is protected.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub enum Tls {
-    /// No protection is configured. This is only allowed if no other host can connect.
+    /// No TLS is configured, so the node checks the users of its host. Only allowed if no other host can connect.
     #[default]
     Absent,
-    /// Explicitly unprotected, although other hosts can connect.
+    /// Explicitly unprotected: whoever can connect is an administrator.
     Unprotected,
     /// Connections without TLS work as well, while a running cluster changes to TLS.
     Both(PemFilePaths),

@@ -4,7 +4,8 @@
 //! and all members keep them in their `ledger`; `names` says when a name is safe to give out. A `token` lets its holder
 //! `call` that node and `redeem` it. From then on its `renewal` fetches revocation lists and new certificates.
 //! `address` chooses addresses, `findable` lets commands find the nodes of their host, and `original` retires an
-//! imported file.
+//! imported file. `privacy` keeps a database on Unix sockets when hosts join. The ledger's `key_disks` know who has had
+//! the CA key, which a removed node must `surrender`.
 //!
 //! `kind` says what a directory is, from its `records` and from the `markers` outside of it. `copy` keeps a
 //! directory at its recorded path, and `commits` compares it with its original.
@@ -20,15 +21,18 @@ pub mod database_mark;
 pub mod findable;
 pub mod home;
 pub mod issuer;
+pub(crate) mod key_disks;
 pub mod kind;
 pub mod ledger;
 pub mod markers;
 pub mod mount_mark;
 pub(crate) mod names;
 pub mod original;
+pub mod privacy;
 pub mod records;
 pub mod redeem;
 pub mod renewal;
+pub mod surrender;
 #[cfg(test)]
 mod tests;
 pub mod token;

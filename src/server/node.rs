@@ -13,6 +13,7 @@ pub mod clients;
 mod command;
 pub mod datadir;
 mod disk_space;
+mod exposure;
 pub mod init;
 pub mod listen_check;
 pub mod peers;

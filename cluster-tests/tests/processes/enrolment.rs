@@ -2,6 +2,7 @@
 
 mod addresses;
 mod authority;
+mod closed;
 mod console;
 mod displaced;
 mod expiry;

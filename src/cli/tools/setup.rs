@@ -16,6 +16,7 @@ mod stop;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use packmaster_server::config::RawConfig;
@@ -26,6 +27,7 @@ use packmaster_server::enrolment::database_mark::{DatabaseMark, has_data};
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::enrolment::kind::{DirectoryKind, End, Replacement};
 use packmaster_server::enrolment::original;
+use packmaster_server::enrolment::surrender::surrender_if_removed;
 use packmaster_server::node::listen_check::{ListenCheck, check_new_addresses};
 use packmaster_server::root;
 use packmaster_server::system::quoted_path;
@@ -128,6 +130,7 @@ fn check_service_conflicts(home: &EnrolmentDirectory, as_service: bool) -> Resul
 
 /// Refuses a directory in which no node or proxy may be set up or started, and says how to get on.
 fn refuse_unusable_directory(home: &EnrolmentDirectory) -> Result<()> {
+    surrender_if_removed(home, Duration::ZERO);
     let kind = DirectoryKind::of(home);
     let Err(why) = kind.refuse_if_unusable(home) else { return Ok(()) };
     let move_away = DatabaseMark::set_aside_command(home);

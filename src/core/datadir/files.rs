@@ -30,6 +30,12 @@ enum InRescue {
     SetAside,
 }
 
+/// While this file exists, a node without TLS checks the users at its peer port. Releases before 0.10.0 do not
+/// create it.
+pub const CHECKS_USERS: &str = "checks-users";
+/// The socket for the clients of a node or proxy that has joined a private database.
+pub const PRIVATE_SOCKET: &str = "durus.sock";
+
 /// A name may have one `*`. The first row that fits counts.
 const FILES: &[(&str, InCopy, InRescue)] = &[
     // The data. A copy first renames its current file to `FIRST`, and a rescue chooses among the data files itself.
@@ -72,6 +78,8 @@ const FILES: &[(&str, InCopy, InRescue)] = &[
     // The configuration and the CA.
     ("packmaster.toml", Kept, Stays),
     ("removed", Kept, Stays),
+    (CHECKS_USERS, Kept, Stays),
+    (PRIVATE_SOCKET, Kept, Stays),
     ("authority", Dropped, Stays),
     ("authority.replaced-*", Dropped, Stays),
     ("tls/ca.pem", Dropped, Stays),

@@ -48,7 +48,7 @@ impl HostSystemFiles {
     }
 
     /// Whether `host` is a loopback address. Recognises numeric addresses, and names in /etc/hosts.
-    pub(super) fn is_loopback(&self, host: &str) -> bool {
+    pub(crate) fn is_loopback(&self, host: &str) -> bool {
         let address = host.parse().ok().or_else(|| self.lookup_in_hosts_file(host));
         address.is_some_and(|address: IpAddr| address.is_loopback())
     }

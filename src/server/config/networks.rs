@@ -30,6 +30,13 @@ impl Networks {
         self.0.is_none()
     }
 
+    /// Whether the list has just these networks, in this order.
+    pub(crate) fn is_exactly(&self, networks: &[&str]) -> bool {
+        self.0
+            .as_ref()
+            .is_some_and(|all| all.iter().map(IpNet::to_string).eq(networks.iter().copied()))
+    }
+
     pub(super) fn from_config(key: &str, given: Option<OneOrMore>) -> Result<Self, ConfigError> {
         let Some(OneOrMore(given)) = given else { return Ok(Networks(None)) };
         if given.is_empty() {

@@ -85,6 +85,13 @@ impl Config {
     }
 }
 
+impl Listener {
+    /// Whether its clients need no certificate.
+    pub(crate) fn is_anonymous(&self) -> bool {
+        self.tls.as_ref().is_none_or(|tls| tls.ca.is_none())
+    }
+}
+
 pub(super) fn exposed_port_warnings(
     plain: &[DurusAddress],
     allow: &AllowedNetworksByPort,
@@ -98,8 +105,7 @@ pub(super) fn exposed_port_warnings(
             .extend(plain.iter().filter_map(|address| exposure_warning(key, address, false, host)));
     }
     for listener in listeners {
-        let is_anonymous = listener.tls.as_ref().is_none_or(|tls| tls.ca.is_none());
-        if listener.allow.is_everybody() && is_anonymous {
+        if listener.allow.is_everybody() && listener.is_anonymous() {
             let key = format!("listener \"{}\", allow", listener.address);
             let read_only = listener.access.read_only;
             found.extend(exposure_warning(&key, &listener.address, read_only, host));

@@ -65,6 +65,10 @@ pub struct EnrolmentMetadata {
     pub is_file_retired: bool,
     /// No option has named the port for clients, so `serve` keeps it without `--port`.
     pub has_chosen_port: bool,
+    /// The invitation was to a database that is served only on Unix sockets.
+    pub has_joined_private: bool,
+    /// An option of `join` has named the address for clients.
+    pub has_asked_for_address: bool,
     /// The value of `serve --gcbytes`, kept until it is a setting of the cluster.
     pub pack_bytes: Option<u64>,
     /// The settings that `serve --restore` has taken from the archive, kept until they are settings of this cluster.

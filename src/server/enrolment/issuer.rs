@@ -18,6 +18,7 @@ use packmaster_proto::entry::{self, Invite, Redeem, Reply, Token};
 use serde::{Deserialize, Serialize};
 
 use super::home::{EnrolmentDirectory, file_error, is_read_denied, replace_file};
+use super::key_disks::{receipt, reporting_disk};
 use super::ledger::{EnrolmentLedger, Invitation, InvitationRow, sha256_hex, unix_time_s};
 use super::renewal::CERT_REFRESH_INTERVAL;
 use super::token::{self, SECRET_BYTES, certified_role, role_name};
@@ -153,6 +154,14 @@ impl Issuer {
         Ok(self.open_ca()?.0.private_key_pem())
     }
 
+    /// Syncs the CA key, which an administrator may have copied here. Returns the fingerprint of its CA.
+    pub(crate) fn make_ca_key_durable(&self) -> Result<Vec<u8>> {
+        let (_, bundle) = self.open_ca()?;
+        let directory = self.directory.authority();
+        durable::sync_tree(&directory).map_err(|source| file_error(&directory, source))?;
+        Ok(bundle.newest().fingerprint.clone())
+    }
+
     pub(crate) fn store_received_ca_key(&self, key: &str) -> Result<()> {
         let stored = if self.has_key() { Ok(()) } else { self.install_ca_key(key) };
         // No key may stay where the status does not show it.
@@ -229,6 +238,7 @@ impl Issuer {
         invite: &Invite,
         asked_by: &str,
         address: &str,
+        is_private: bool,
         status: &Status,
     ) -> Result<NewInvitation> {
         let (authority, bundle) = self.open_ca()?;
@@ -278,6 +288,7 @@ impl Issuer {
             name: invitation.name.clone(),
             secret: secret.into(),
             cluster_id: token::short_id(status.cluster_id.as_deref().unwrap_or_default()).into(),
+            is_private,
         };
         Ok(NewInvitation {
             token: token::encode(&token),
@@ -429,6 +440,7 @@ impl Issuer {
             opened.iter().map(|(authority, _)| authority.read_issued_certs()).next().transpose()?;
         let ledger = self.with_ledger(|ledger| {
             ledger.update_from_status(status, unix_time_s());
+            self.update_key_disks(ledger, opened.is_some(), status)?;
             issued.into_iter().flatten().for_each(|issued| ledger.record_issued(issued));
             Ok(ledger.clone())
         })?;
@@ -452,6 +464,25 @@ impl Issuer {
             is_certified.then(|| self.all_recertified_since.unwrap_or_else(Instant::now));
         if self.all_recertified_since.is_some_and(|since| since.elapsed() >= CA_CHANGE_STEP_MIN) {
             bundle.without_older_roots().write(&self.directory.tls())?;
+        }
+        Ok(())
+    }
+
+    fn update_key_disks(
+        &self,
+        ledger: &mut EnrolmentLedger,
+        has_key: bool,
+        status: &Status,
+    ) -> Result<()> {
+        ledger.key_disks.record_holders(status);
+        let Some(own) = status.own_node() else { return Ok(()) };
+        if let Some(disk) = reporting_disk(own) {
+            ledger.key_disks.expect_receipt(disk, own, &receipt(&self.directory, disk)?);
+            ledger.own_disk.clone_from(disk);
+        }
+        // A node that has been given the key has long had the ledgers of the others.
+        if has_key && own.in_step && !ledger.removed_member_serials.is_empty() {
+            ledger.key_disks.record_unlisted_first_member(status);
         }
         Ok(())
     }

@@ -13,6 +13,7 @@ use packmaster_core::admin::rfc3339;
 use serde::{Deserialize, Serialize};
 
 use super::home::{EnrolmentDirectory, read_json, write_json};
+use super::key_disks::KeyDisks;
 use super::{Result, refuse};
 use crate::security::Role;
 use crate::security::entry::sha256;
@@ -43,6 +44,9 @@ pub(crate) struct EnrolmentLedger {
     /// The serial numbers in `revoked_serials` that belong to removed members.
     #[serde(rename = "removed")]
     pub removed_member_serials: BTreeSet<String>,
+    pub key_disks: KeyDisks,
+    /// The id of this node's disk in `key_disks`. It is not shared.
+    pub own_disk: String,
     /// What this node has seen of the members, by their ids. It is not shared.
     members: BTreeMap<u64, MemberCertSerials>,
     /// The members that the last change of the CA by this node does not wait for. It is not shared.
@@ -202,6 +206,7 @@ impl EnrolmentLedger {
     pub fn to_shared_json(&self) -> Vec<u8> {
         let mut shared = self.clone();
         shared.members.clear();
+        shared.own_disk.clear();
         shared.left_out_of_ca_change.clear();
         serde_json::to_vec(&shared).expect("texts are always representable")
     }
@@ -221,6 +226,7 @@ impl EnrolmentLedger {
                 None => {}
             }
         }
+        self.key_disks.merge(other.key_disks);
         self.used_names.extend(other.used_names);
         self.issued.extend(other.issued);
         self.is_of_proxy.extend(other.is_of_proxy);

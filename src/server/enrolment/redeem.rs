@@ -77,6 +77,7 @@ pub fn redeem_for_address(home: &EnrolmentDirectory, token: &Token, peer: String
         let moved = token.addresses.iter().filter(|address| !reply.nodes.contains(address));
         note.nodes = moved.chain(&reply.nodes).cloned().collect();
         note.own_address = Some(own);
+        note.has_joined_private = token.is_private;
         note.is_joining = issued.identity.role == Role::Node;
     })?;
     std::fs::remove_dir_all(&pending).map_err(|source| file_error(&pending, source))

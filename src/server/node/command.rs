@@ -5,6 +5,7 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{self, ExitCode};
 use std::sync::Arc;
+use std::time::Duration;
 
 use packmaster_core::admin::render::shell::quoted;
 use packmaster_core::node::ExitCause;
@@ -36,6 +37,7 @@ use super::datadir::last_commit::LastCommitMark;
 use super::datadir::prepare::{PrepareError, PreparedDataDirectory};
 use super::datadir::salvage::SalvageHandler;
 use super::disk_space::{MaybeDiskFullError, retry_while_disk_full};
+use super::exposure;
 use super::peers::hello::OwnIdentity;
 use super::peers::join;
 use super::server::{
@@ -47,6 +49,7 @@ use crate::config::{Config, ConfigError, HostConfigProblem, HostSystemFiles, Tls
 use crate::enrolment::home::EnrolmentDirectory;
 use crate::enrolment::issuer::Issuer;
 use crate::enrolment::records::Records;
+use crate::enrolment::surrender::{SURRENDER_TIME_MAX, surrender_if_removed};
 use crate::enrolment::{EnrolmentError, copy, original};
 use crate::errln;
 use crate::net::activation::{ActivationError, SystemdListener};
@@ -159,6 +162,7 @@ pub fn run(mut args: Args) -> ExitCode {
             {
                 warn!(log, "cannot record that this node was removed"; "why" => %error);
             }
+            home.iter().for_each(|home| surrender_if_removed(home, SURRENDER_TIME_MAX));
             let notice = home.as_ref().and_then(EnrolmentDirectory::removal_notice);
             notice.map_or(ExitCode::SUCCESS, |notice| report_end(&notice))
         }
@@ -189,6 +193,7 @@ fn load_config_and_start_log(
     refuse_if_directory_is_missing(&args.config)?;
     if let Some(home) = EnrolmentDirectory::of_configuration(&args.config) {
         root::refuse_in_directory_of_user(home.path())?;
+        surrender_if_removed(&home, Duration::ZERO);
         refuse_end(check_kind(&home, None)?)?;
         copy::settle(&home)?;
         original::refuse_if_replaced(&home)?;
@@ -354,6 +359,9 @@ fn run_core(
     place.home.path().clone_into(&mut config.named_data);
     log_start_and_renew_certificate(&config, log)?;
     let host = check_host(&config, log)?;
+    let exposure = exposure::of_client_ports(&config, &passed, &host);
+    let is_private = exposure.is_private;
+    let process = &control::Process { exposure: Some(exposure.into()), ..process.clone() };
     let (guard, certificate) = load_transport_security(&config.tls)?;
     let starting = StartupServer::start(&config, &guard, log)?;
     let formation = lasting.runtime.block_on(resolve_membership(&mut config, &guard, log))?;
@@ -377,7 +385,7 @@ fn run_core(
     let inlet = CoreInputChannel::new()?;
     let to_core = &inlet.to_core;
     let salvage = SalvageHandler::new(prepared.disk.clone(), me.disk_uuid, to_core.clone());
-    let enrolment = EnrolmentService::new_if_enrolled(&config, &guard, log)?;
+    let enrolment = EnrolmentService::new_if_enrolled(&config, &guard, is_private, log)?;
     let handlers = AdminHandlers { enrolment, salvage: salvage.clone(), telemetry };
     let (pages, _stop_handlers) = handlers.into_start_callback(&config, &prepared, to_core, log);
     let home = EnrolmentDirectory::from_node_config(&config);

@@ -382,6 +382,7 @@ fn peer_port_context(
         book: AddressBook::new(config),
         me: me.clone(),
         guard: guard.clone(),
+        local_user_roles: super::exposure::roles_at_peer_port(config),
         to_core: to_core.clone(),
         gateway: gateway.clone(),
         bells: links.inbound_notifier(),

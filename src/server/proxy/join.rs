@@ -13,7 +13,7 @@ use crate::enrolment::home::EnrolmentDirectory;
 use crate::enrolment::kind::DirectoryKind;
 use crate::enrolment::redeem::{has_redeemed, redeem};
 use crate::enrolment::token::role_name;
-use crate::enrolment::{EnrolmentError, copy, refuse};
+use crate::enrolment::{EnrolmentError, copy, privacy, refuse};
 use crate::outln;
 use crate::root;
 
@@ -35,6 +35,9 @@ pub fn join(
     let home = EnrolmentDirectory::new(data.unwrap_or(&usual))?;
     check_may_start(&home)?;
     set_up(&home, Some(token), listen, None)?;
+    if !listen.is_empty() {
+        privacy::record_asked_address(&home)?;
+    }
     outln!(
         "The same command starts this proxy again. To run it under systemd: packmaster service {}",
         quoted(&home.path().to_string_lossy())
@@ -59,10 +62,15 @@ pub fn set_up(
     listen: &[String],
     http: Option<&str>,
 ) -> Result<(), EnrolmentError> {
-    let listen = Vec::from_iter(listen.iter().flat_map(|list| split_list(list)));
+    let mut listen = Vec::from_iter(listen.iter().flat_map(|list| split_list(list)));
     for address in &listen {
         address.parse::<DurusAddress>().or_else(|why| refuse(format!("--listen: {why}")))?;
     }
+    let is_new_and_private =
+        token.is_some_and(|token| token.is_private) && !home.configuration().exists();
+    let socket = (is_new_and_private && listen.is_empty()).then(|| privacy::private_socket(home));
+    let socket = socket.transpose()?;
+    listen.extend(socket.clone());
     if let Some(token) = token.filter(|token| !has_redeemed(home, token)) {
         redeem(home, token)?;
     }
@@ -70,6 +78,7 @@ pub fn set_up(
     let config = RawProxy::load(Some(&home.configuration()), &[])?.check()?;
     let addresses = Vec::from_iter(config.durus.iter().map(ToString::to_string)).join(" and ");
     outln!("This is {}. Clients connect to {addresses}.", home.title());
+    socket.iter().for_each(|socket| outln!("{}", privacy::private_socket_notice(socket)));
     Ok(())
 }
 
@@ -91,6 +100,10 @@ fn write_configuration(
     table.insert("tls".into(), tls);
     if let Value::Table(ports) = table.entry("listen").or_insert_with(|| Table::new().into()) {
         ports.extend(http.map(|http| ("http".to_owned(), http.into())));
+        if note.has_joined_private && listen.iter().any(|address| address.starts_with('/')) {
+            let private = Value::try_from(privacy::private_permissions());
+            ports.entry("unix").or_insert(private.or_else(|why| refuse(why.to_string()))?);
+        }
         let usual = |port| vec![format_host_port(LOOPBACK, port)];
         if !listen.is_empty() {
             ports.insert("durus".into(), listen.into());

@@ -23,7 +23,7 @@ use super::signals::ReloadSafeSignals;
 use super::trouble::TroubleReporter;
 use crate::config::{ConfigError, HostConfigProblem, HostSystemFiles, ProxyConfig, memory};
 use crate::enrolment::home::EnrolmentDirectory;
-use crate::enrolment::renewal;
+use crate::enrolment::{privacy, renewal};
 use crate::net::activation::{ActivationError, SystemdListener};
 use crate::net::admission::IpAllowlistFilter;
 use crate::net::bind::BoundDurusListener;
@@ -87,6 +87,8 @@ struct ProxyDriver {
     dialer: Arc<Dialer>,
     unreported_metrics: UnreportedProxyMetrics,
     allows_stale_reads: bool,
+    /// As in its pings.
+    default_port_in: String,
     trouble_reporter: TroubleReporter,
     learned_members: watch::Sender<LearnedMembers>,
 }
@@ -114,6 +116,7 @@ impl ProxyDriver {
             dialer,
             unreported_metrics,
             allows_stale_reads,
+            default_port_in: String::new(),
             trouble_reporter,
             learned_members: watch::Sender::new(stored),
         })
@@ -164,6 +167,7 @@ impl Machine for ProxyDriver {
                 if !ping.follows {
                     continue;
                 }
+                ping.default_port_in.clone_from(&self.default_port_in);
                 ping.measured = self.unreported_metrics.take();
                 if let Some(keys) = self.dialer.tls_credentials() {
                     ping.certificate_name.clone_from(&keys.identity.name);
@@ -208,6 +212,11 @@ pub fn run(mut config: ProxyConfig, exit_with_stdin: bool) -> Result<(), ProxyEr
         runtime.spawn(watch.run(hung_up, to_core.clone(), log.clone()));
     }
     let prints_ready_message = home.is_some();
+    let has_default_port = |home: &&EnrolmentDirectory| {
+        passed.is_empty() && privacy::has_default_port(home, &config.durus, &config.allow)
+    };
+    let default_port_in = home.as_ref().filter(has_default_port);
+    let default_port_in = default_port_in.map_or_default(|home| home.path().display().to_string());
     if let (Some(home), TransportSecurity::Tls { keys, .. }) = (home, &guard) {
         let keys = keys.clone();
         let log = log.clone();
@@ -217,6 +226,7 @@ pub fn run(mut config: ProxyConfig, exit_with_stdin: bool) -> Result<(), ProxyEr
     reactor.set_busy_poll(Duration::from_micros(config.busy_poll_us.unwrap_or(BUSY_POLL_US)));
     let dialer = Dialer::new(guard, cluster.clone(), log.clone());
     let mut driver = ProxyDriver::new(&mut config, name, dialer.clone(), inherited.as_ref(), log)?;
+    driver.default_port_in = default_port_in;
     let wiring = ProxyResources {
         config,
         dialer,

@@ -45,6 +45,7 @@ pub(crate) fn describe_this_process(
         playground_restarts: std::env::var_os(PLAYGROUND_RESTARTS).is_some(),
         imported: None,
         memory: None,
+        exposure: None,
         host_name: crate::config::HostSystemFiles::name(),
         kernel: kernel_id().unwrap_or(0),
         network: procfs::own_network_namespace().unwrap_or(0),

@@ -7,6 +7,7 @@ use cluster_tests::binary::{PREVIOUS, RELEASE_0_3, RELEASE_0_8, packmaster, rele
 use cluster_tests::fixture::print;
 use cluster_tests::wait;
 
+use super::closed;
 use super::hosts::{APP, Hosts, SERVE, Terminal, advises_nothing};
 use super::right_database::{get, set, start};
 use super::staging::{
@@ -247,6 +248,34 @@ fn long_run_a_copy_that_has_run_without_an_answer_still_starts_apart() {
 }
 
 /// From n1 to n2, as the guide of 0.3.0 says.
+#[test]
+#[ignore = "the long run"]
+fn long_run_what_the_previous_release_has_left_open_is_reported() {
+    let Some(mut hosts) = hosts_with(PREVIOUS) else { return };
+    let [mut first, second, third] = hosts.three_nodes_with_shipped_timing();
+    hosts.type_in(1, "packmaster ctl member remove n1 --force --reason test --wait");
+    first.wait_ended();
+    hosts.type_in(APP, "packmaster config single --file site.durus >site.toml");
+    let by_hand = hosts.start(APP, "packmaster node --config site.toml");
+    closed::wait_for_check(&hosts, APP);
+    // The members note a removal within a second.
+    for host in [1, 2] {
+        let noted = "grep -A1 '\"removed\": \\[$' */tls/ledger.json";
+        wait::until_ok("the removal in the ledger", || hosts.attempt(host, noted));
+    }
+
+    install(&hosts, &packmaster());
+    [second, third, by_hand].into_iter().for_each(Terminal::stop);
+    let _nodes = [1, 2].map(|host| start_node(&mut hosts, host));
+    let _by_hand = hosts.start(APP, "packmaster node --config site.toml");
+    closed::wait_for_problem(&hosts, APP, "peer_port_unchecked");
+    closed::wait_for_problem(&hosts, 1, "ca_key_left");
+    hosts.refuses(0, SERVE, "was removed from its cluster");
+    hosts.type_in(0, "test ! -e site.packmaster/authority");
+    hosts.type_in(1, "packmaster ctl authority --destroyed n1");
+    closed::wait_for_check(&hosts, 2);
+}
+
 fn copy_the_authority_by_hand(hosts: &Hosts) {
     // n1 may be replacing its ledger, which makes `cp` fail. n2 writes into its copy as soon as that has the key.
     hosts.type_in(

@@ -36,9 +36,12 @@ pub struct Args {
     /// Create a new CA on the node that is asked
     #[arg(long, group = "change")]
     replace: bool,
+    /// Declare that the former disk of this member is destroyed, or that you have deleted the CA key from it
+    #[arg(long, group = "change", value_name = "NODE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    destroyed: Option<String>,
     /// With --replace: continue even if members do not answer; they will need a new invitation. With --revoke: continue
     /// even if commits would stop
-    #[arg(long, requires = "change", conflicts_with = "copy_to")]
+    #[arg(long, requires = "change", conflicts_with_all = ["copy_to", "destroyed"])]
     force: bool,
 }
 
@@ -89,7 +92,8 @@ fn replace_ca(client: &Client, force: bool) -> Result<Replacement, Failure> {
             Ok(now) => authority = now,
             // This administrator's certificate becomes invalid with the old CA.
             Err(_) if authority.changing && authority.not_certified.is_empty() => {
-                authority.changing = false
+                authority.changing = false;
+                authority.former_holders.clear();
             }
             Err(_) => {}
         }
@@ -123,6 +127,18 @@ pub(super) fn copy_ca_key_to(client: &Client, name: &String) -> Result<(), Failu
     Ok(())
 }
 
+fn declare_destroyed(client: &Client, name: &String) -> Result<(), Failure> {
+    send(client, Order { destroyed: name.clone(), ..Order::default() })?;
+    let began = Instant::now();
+    while fetch_authority_status(client)?.former_holders.contains(name) {
+        if began.elapsed() > client.timeout() {
+            return Err(unknown_outcome(&format!("the status still lists the disk of {name}")));
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    Ok(())
+}
+
 fn revoke_certificates(client: &Client, name: &str, force: bool) -> Result<CtlOutput, Failure> {
     let has_key = running_holders(&client.status()?).next().is_some();
     send(client, Order { revoke: name.to_owned(), force, ..Order::default() })?;
@@ -142,6 +158,10 @@ pub(in crate::ctl) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Fai
         copy_ca_key_to(client, name)?;
         authority = fetch_authority_status(client)?;
     }
+    if let Some(name) = &args.destroyed {
+        declare_destroyed(client, name)?;
+        authority = fetch_authority_status(client)?;
+    }
     let mut next = String::new();
     let mut withdrawn = None;
     if args.replace {
@@ -156,13 +176,18 @@ pub(in crate::ctl) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Fai
             );
         }
     }
-    let holders = match &authority.holders[..] {
+    let mut holders = match &authority.holders[..] {
         [] => "no member has its key, as far as this node knows. Start the member that has it, or see \"The CA key \
                is lost\" in guides/security.md"
             .to_owned(),
-        [one] => format!("only {one} has its key"),
+        [one] if authority.former_holders.is_empty() => format!("only {one} has its key"),
+        [one] => format!("{one} has its key"),
         several => format!("{} have its key", several.join(", ")),
     };
+    for name in &authority.former_holders {
+        holders +=
+            &format!("\nthe former disk of {name} may still have a key: see `packmaster status`");
+    }
     let change = if authority.changing && next.is_empty() {
         format!("\nit is replacing an older CA: {}", describe_step(&authority))
     } else {

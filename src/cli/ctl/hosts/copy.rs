@@ -155,9 +155,9 @@ fn make_new_database(
     match lock {
         Ok(lock) => {
             if let Some(original) = &original
-                && let Some(port) = copy::leave_addresses_of(original, home, &lock)?
+                && let Some(options) = copy::leave_addresses_of(original, home, &lock)?
             {
-                text += &format!("\nIt had the address of its original. It now has --port {port}");
+                text += &format!("\nIt had the address of its original. It now has {options}");
             }
             copy::become_new_database(home, &lock)?;
         }

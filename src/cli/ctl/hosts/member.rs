@@ -262,7 +262,17 @@ fn remove_member(
     if !dry_run {
         let outcome =
             revocation::revoke(client, &common.node, &before, certificate, !keep_certificate);
-        add_revocation_outcome(&mut answer, outcome);
+        let key = revocation::ca_key_outcome(
+            client,
+            &common.node,
+            &before,
+            own_dir.as_ref(),
+            common.wait,
+        );
+        add_revocation_outcome(
+            &mut answer,
+            outcome.into_iter().chain(key).reduce(|a, b| a + "\n" + &b),
+        );
     }
     Ok(answer)
 }

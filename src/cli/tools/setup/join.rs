@@ -9,13 +9,14 @@ use anyhow::{Context, Result, anyhow, ensure};
 use packmaster_proto::entry::Token;
 use packmaster_server::config::single::parse_listen_host;
 use packmaster_server::config::{
-    DURUS_PORT, OneOrMore, RawConfig, advertised_address, host_and_port,
+    DURUS_PORT, DurusAddress, OneOrMore, RawConfig, advertised_address, host_and_port, split_list,
 };
 use packmaster_server::enrolment::address::{
     self, HTTP_PLUS, LOOPBACK, PEER_PORT_OFFSET, format_host_port,
 };
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::enrolment::kind::Standing;
+use packmaster_server::enrolment::privacy;
 use packmaster_server::enrolment::redeem::{
     has_redeemed, is_invitees_directory, redeem, redeem_for_address,
 };
@@ -71,7 +72,8 @@ pub struct Args {
     /// Install and start a systemd service, and return when the node is in sync or the proxy is ready
     #[arg(long)]
     service: bool,
-    /// For a proxy: where Durus clients connect, /PATH, @NAME or HOST:PORT; can be repeated
+    /// Where Durus clients connect, /PATH, @NAME or HOST:PORT; can be repeated [default: --host and --port; if the
+    /// database is served only on Unix sockets, a private socket in --data]
     #[arg(long, value_name = "ADDRESS", num_args = 1.., conflicts_with_all = ["host", "port"])]
     listen: Vec<String>,
     /// For a proxy: as in `packmaster proxy`
@@ -80,6 +82,10 @@ pub struct Args {
 }
 
 impl Args {
+    fn names_client_address(&self) -> bool {
+        self.host.is_some() || self.port.is_some() || !self.listen.is_empty()
+    }
+
     fn address_options(&self) -> AddressOptions<'_> {
         AddressOptions {
             advertised_host: self.advertise.as_deref(),
@@ -171,7 +177,8 @@ fn set_up_and_start_proxy(
         listen.push(format_host_port(host, args.port.unwrap_or(DURUS_PORT)));
     }
     refuse_unusable_directory(home)?;
-    if listen.is_empty() && !home.configuration().exists() {
+    let is_private = token.is_some_and(|token| token.is_private);
+    if listen.is_empty() && !is_private && !home.configuration().exists() {
         let taken = ports::taken_beside(home)?;
         let addresses = |port| vec![format_host_port(LOOPBACK, port)];
         let free = || {
@@ -189,6 +196,9 @@ fn set_up_and_start_proxy(
         super::settle(home)?;
     }
     proxy::set_up(home, token, &listen, args.http.as_deref())?;
+    if args.names_client_address() {
+        privacy::record_asked_address(home)?;
+    }
     if args.service {
         return service::install_start_and_wait(home);
     }
@@ -217,9 +227,13 @@ fn set_up_and_start_node(
     args: &Args,
 ) -> Result<()> {
     ensure!(
-        args.listen.is_empty() && args.overrides.is_empty(),
-        "--listen and --set are for a proxy: give a node's address with --host and --port"
+        args.overrides.is_empty(),
+        "--set is for a proxy: edit a node's packmaster.toml instead"
     );
+    let mut listen = Vec::from_iter(args.listen.iter().flat_map(|list| split_list(list)));
+    for address in &listen {
+        address.parse::<DurusAddress>().map_err(|why| anyhow!("--listen: {why}"))?;
+    }
     refuse_unusable_directory(home)?;
     let is_new = !home.configuration().exists();
     ensure!(
@@ -228,6 +242,10 @@ fn set_up_and_start_node(
          directory with --data",
         home.path().display()
     );
+    let needs_socket =
+        is_new && !args.names_client_address() && token.is_some_and(|token| token.is_private);
+    let socket = needs_socket.then(|| privacy::private_socket(home)).transpose()?;
+    listen.extend(socket.clone());
     let taken = if is_new && args.port.is_none() { ports::taken_beside(home)? } else { Vec::new() };
     let lock = claim_to_start(home, args.service)?;
     if let Some(original) = home.metadata()?.original
@@ -256,7 +274,8 @@ fn set_up_and_start_node(
          backup as guides/backup.md describes",
         home.path().display()
     );
-    let raw = with_listen_addresses(raw, args, &taken)?;
+    let mut raw = with_listen_addresses(raw, args, &taken)?;
+    set_client_addresses(&mut raw, listen, home.metadata()?.has_joined_private);
     if is_new {
         ensure_peer_port_is_free(&raw)?;
     }
@@ -265,10 +284,14 @@ fn set_up_and_start_node(
     if is_new {
         warn_of_shared_host(home)?;
     }
+    if args.names_client_address() {
+        privacy::record_asked_address(home)?;
+    }
     if args.advertise.is_some() {
         home.change_note(|note| note.is_private = false)?;
     }
     outln!("{} has its files in {}.", home.title(), home.path().display());
+    socket.iter().for_each(|socket| outln!("{}", privacy::private_socket_notice(socket)));
     drop(lock);
     if args.service {
         return service::install_start_and_wait(home);
@@ -336,7 +359,9 @@ fn with_listen_addresses(mut raw: RawConfig, args: &Args, taken: &[u16]) -> Resu
                 format_host_port(LOOPBACK, port.saturating_add(HTTP_PLUS)),
             ]
         };
-        let present_port = present.map(|(_, port)| port);
+        let beside_socket =
+            || host_and_port(raw.listen.peer.as_ref()?)?.1.checked_sub(PEER_PORT_OFFSET);
+        let present_port = present.map(|(_, port)| port).or_else(beside_socket);
         let port = args.port.or(present_port);
         let port = port.unwrap_or_else(|| {
             address::first_free_port(
@@ -354,6 +379,16 @@ fn with_listen_addresses(mut raw: RawConfig, args: &Args, taken: &[u16]) -> Resu
     }
     args.address_options().apply_to_config(&mut raw)?;
     Ok(raw)
+}
+
+/// Replaces the node's addresses for clients, unless the list is empty. Its other ports stay.
+fn set_client_addresses(raw: &mut RawConfig, addresses: Vec<String>, is_private: bool) {
+    let Some(first) = addresses.first() else { return };
+    raw.member.iter_mut().for_each(|member| member.durus.clone_from(first));
+    if is_private && addresses.iter().any(|address| address.starts_with('/')) {
+        raw.listen.unix.get_or_insert_with(privacy::private_permissions);
+    }
+    raw.listen.durus = Some(OneOrMore(addresses));
 }
 
 /// Applies `--host` and `--port` to a node that `serve` has created. Its other ports stay.

@@ -86,7 +86,7 @@ impl NodeLocation {
         dir.filter(|dir| dir != "''")
     }
 
-    pub(super) fn data_dir_or_dot(&self) -> String {
+    pub(in crate::admin) fn data_dir_or_dot(&self) -> String {
         self.quoted_data_dir().unwrap_or_else(|| ".".to_owned())
     }
 
@@ -197,7 +197,7 @@ impl NodeLocation {
         })
     }
 
-    pub(super) fn restart_command(&self) -> String {
+    pub(in crate::admin) fn restart_command(&self) -> String {
         match self.supervisor_command("restart") {
             Some(restart) => self.only_on_own_host(restart),
             None if self.process.is_none() => self.start_command(),

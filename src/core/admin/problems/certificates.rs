@@ -5,7 +5,7 @@ use crate::admin::advice::Advice;
 use crate::admin::model::NodeStatus;
 use crate::admin::status::authority::{running_holders, skewed_clock_readings};
 use crate::admin::status::certificate::expiry_text;
-use crate::next_step::{NextStep, ctl};
+use crate::next_step::{NextStep, ctl, quoted};
 
 fn show_holders() -> NextStep {
     let why =
@@ -53,6 +53,27 @@ pub(super) fn find_unusable_ca_keys(facts: &Facts<'_>) -> Vec<Finding> {
         }
     }
     findings
+}
+
+pub(super) fn find_ca_keys_left_behind(facts: &Facts<'_>) -> Vec<Finding> {
+    let Some(authority) = &facts.status.authority else { return Vec::new() };
+    let finding = |name: &String| {
+        let text = format!(
+            "The former disk of {name} may still have the CA key, with which anybody can enter the cluster."
+        );
+        let why = format!(
+            "makes that key useless. If the disk is destroyed, or you have deleted the key, run this instead: \
+             `packmaster ctl authority --destroyed {}`",
+            quoted(name)
+        );
+        let advice = if authority.changing {
+            ctl("authority", "shows how far the replacement of that CA has come")
+        } else {
+            ctl("authority --replace", why)
+        };
+        Finding::new(text, advice).about(name)
+    };
+    authority.former_holders.iter().map(finding).collect()
 }
 
 /// The advice for the certificate of a member.

@@ -2,10 +2,13 @@
 
 mod handover;
 
+use std::collections::BTreeSet;
+
 use packmaster_proto::control::{ClockReading, EnrolmentReport};
 use serde::{Deserialize, Serialize};
 
 pub use self::handover::{KeyHandover, ca_key_loss_commands, plan_ca_key_handover};
+use super::to_hex;
 use crate::admin::model::{NodeStatus, Status};
 use crate::admin::render::shell::printable;
 use crate::admin::view::ClusterView;
@@ -36,6 +39,9 @@ pub struct AuthorityStatus {
     /// The members that have a copy of the CA key, but cannot use it because of the owner or the mode of its files.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub inaccessible: Vec<String>,
+    /// The members, past or present, whose former disk may still have the key of a trusted CA.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub former_holders: Vec<String>,
 }
 
 pub(in crate::admin) fn report(view: &ClusterView, id: NodeId) -> Option<&EnrolmentReport> {
@@ -62,7 +68,18 @@ pub(super) fn authority_status(view: &ClusterView) -> Option<AuthorityStatus> {
         inaccessible: names(&|report| {
             report.is_some_and(|report| !report.key_error.is_empty() && !report.key_is_damaged)
         }),
+        former_holders: former_holders(view),
     })
+}
+
+fn former_holders(view: &ClusterView) -> Vec<String> {
+    // A node that replays its log does not know the newer members yet.
+    let is_current = view.beat(view.own).is_some_and(|beat| beat.takes_part);
+    let own = report(view, view.own).filter(|_| is_current);
+    let present = Vec::from_iter(view.state.members().flat_map(|member| member.disk_uuid));
+    let disks = own.into_iter().flat_map(|report| &report.key_disks);
+    let former = disks.filter(|disk| present.iter().all(|uuid| to_hex(uuid) != disk.disk_id));
+    Vec::from_iter(BTreeSet::from_iter(former.map(|disk| printable(&disk.name))))
 }
 
 /// The clocks that the answering node has read from members with which it has no connection.

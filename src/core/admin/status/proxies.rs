@@ -60,7 +60,9 @@ pub struct ProxyVersion {
 }
 
 /// The newest report of each enrolled proxy, with the node that has made it.
-fn newest_reports(view: &ClusterView) -> impl Iterator<Item = (&ProxyReport, &String)> {
+pub(in crate::admin) fn newest_reports(
+    view: &ClusterView,
+) -> impl Iterator<Item = (&ProxyReport, &String)> {
     let mut reports = Vec::new();
     for (member, beat) in view.fresh_beats() {
         let reported = beat.report().proxies.iter();

@@ -8,6 +8,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::{fs, io};
 
+use packmaster_core::admin::render::shell::quoted;
 use packmaster_core::control::ARCHIVE;
 use packmaster_core::datadir::files::is_dropped_from_copy;
 use packmaster_core::storage::task::{CURRENT, FIRST};
@@ -26,7 +27,7 @@ use crate::enrolment::home::{
 use crate::enrolment::issuer::create_ca_and_first_cert;
 use crate::enrolment::original::ImportedFileStamp;
 use crate::enrolment::records::{self, Answer, CopyRecord, Records, new_database_order_path};
-use crate::enrolment::{Result, refuse};
+use crate::enrolment::{Result, privacy, refuse};
 
 /// The ports for clients that a copy tries. The guide's staging copy has the first one.
 const COPY_PORTS: Range<u16> = 2980..NODE_PORTS.end;
@@ -49,16 +50,18 @@ pub fn order_new_database(home: &EnrolmentDirectory) -> Result<()> {
     )
 }
 
-/// Gives a stopped copy other ports if the clients of its original would reach it. Returns its new port for clients.
+/// Gives a stopped copy other ports if the clients of its original would reach it. A private one gets a socket in its
+/// directory. Returns the option of `serve` that names its new address for clients.
 pub fn leave_addresses_of(
     original: &EnrolmentDirectory,
     home: &EnrolmentDirectory,
     _lock: &DirLock,
-) -> Result<Option<u16>> {
+) -> Result<Option<String>> {
     let client_addresses =
         |home: &EnrolmentDirectory| Some(home.read_node().ok()?.check().ok()?.listen.durus);
     let taken = client_addresses(original).unwrap_or_default();
-    if client_addresses(home).into_iter().flatten().all(|own| !taken.contains(&own)) {
+    let present = client_addresses(home).unwrap_or_default();
+    if present.iter().all(|own| !taken.contains(own)) {
         return Ok(None);
     }
     let addresses = |port: u16| {
@@ -73,8 +76,15 @@ pub fn leave_addresses_of(
     [member.durus, member.peer, member.http] = addresses(port);
     raw.listen = RawListen::default();
     raw.listener.clear();
+    let mut option = format!("--port {port}");
+    if privacy::has_no_open_port(&present, &[]) {
+        let socket = privacy::private_socket(home)?;
+        option += &format!(" --address {}", quoted(&socket));
+        raw.member[0].durus = socket;
+        raw.listen.unix = Some(privacy::private_permissions());
+    }
     home.write_node(&raw)?;
-    Ok(Some(port))
+    Ok(Some(option))
 }
 
 /// Carries out the order.

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use packmaster_core::datadir::files::PRIVATE_SOCKET;
 use toml::{Table, Value};
 
 use crate::config::file;
@@ -73,6 +74,16 @@ pub(super) fn rewrite(
             Some(path) => _ = table.insert(key.into(), text(path)),
             None if is_copy => _ = table.remove(key),
             None => {}
+        }
+    }
+    if let Some(addresses) = config.get_mut("listen").and_then(|listen| listen.get_mut("durus")) {
+        let addresses = match addresses {
+            Value::Array(all) => &mut all[..],
+            one => std::slice::from_mut(one),
+        };
+        let private = text(former.path().join(PRIVATE_SOCKET));
+        for address in addresses.iter_mut().filter(|address| **address == private) {
+            *address = text(home.path().join(PRIVATE_SOCKET));
         }
     }
     let (key, path) = if home.is_node() {

@@ -35,13 +35,15 @@ use packmaster_proto::entry::Reply;
 pub(super) use removal::remove_ca_key_holder;
 pub(super) use requests::answer_administrator;
 use slog::Logger;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::admin_gateway::AdminGateway;
 use crate::bound_fs;
-use crate::config::{Config, CtlSocketConfig};
+use crate::config::Config;
 use crate::enrolment::home::EnrolmentDirectory;
 use crate::enrolment::issuer::Issuer;
+use crate::enrolment::key_disks::KeyDisks;
+use crate::enrolment::ledger::EnrolmentLedger;
 use crate::enrolment::{EnrolmentError, Result, copy, renewal};
 use crate::security::{ReloadableTlsCredentials, TransportSecurity, entry};
 use crate::system::lock;
@@ -55,9 +57,12 @@ pub(crate) struct EnrolmentService {
     directory: EnrolmentDirectory,
     credentials: Arc<ReloadableTlsCredentials>,
     issuer: Mutex<Issuer>,
-    /// The node's peer port is on loopback, and also accepts `local_user_roles` without TLS.
+    /// The node's peer port is on loopback, and also accepts the users of its host without TLS.
     is_loopback_only: AtomicBool,
-    pub(in crate::node) local_user_roles: CtlSocketConfig,
+    /// As in the node's `Exposure`.
+    serves_privately: bool,
+    /// Wakes the background work when the ledger has news for the status.
+    ledger_news: Notify,
     configured_client_address: String,
     /// The peer address in the configuration. `new_peer_address` has the new one if it has changed since the start.
     configured_peer_address: String,
@@ -85,6 +90,7 @@ impl EnrolmentService {
     pub(in crate::node) fn new_if_enrolled(
         config: &Config,
         guard: &TransportSecurity,
+        serves_privately: bool,
         log: &Logger,
     ) -> Result<Option<Arc<EnrolmentService>>> {
         let Some(home) = EnrolmentDirectory::from_node_config(config) else { return Ok(None) };
@@ -98,7 +104,8 @@ impl EnrolmentService {
             issuer: Mutex::new(Issuer::new(home.clone())),
             is_loopback_only: AtomicBool::new(home.metadata()?.is_private && is_on_loopback),
             directory: home,
-            local_user_roles: config.ctl.clone(),
+            serves_privately,
+            ledger_news: Notify::new(),
             configured_client_address: config.me().durus.clone(),
             configured_peer_address: config.me().peer.clone(),
             new_peer_address: Mutex::default(),
@@ -161,6 +168,15 @@ impl EnrolmentService {
     fn apply_refresh_reply(&self, reply: &Reply) -> Result<()> {
         let is_new = renewal::store_refresh_reply(&self.directory, reply)?;
         renewal::use_files(&self.credentials, is_new, &self.log)
+    }
+
+    /// Changes the ledger's record of the disks with a CA key, and has the result reported and shared at once.
+    fn change_key_disks<T>(&self, change: impl FnOnce(&mut KeyDisks) -> Result<T>) -> Result<T> {
+        let done = EnrolmentLedger::update_on_disk(&self.directory, |ledger| {
+            change(&mut ledger.key_disks)
+        })?;
+        self.ledger_news.notify_one();
+        Ok(done)
     }
 
     /// Waits for the next request to move the peer port, for the task that accepts there. It can be cancelled.

@@ -27,7 +27,7 @@ use crate::node::datadir::salvage::ChecksumFileBackup;
 use crate::node::datadir::stock_writes;
 use crate::node::peers::agreed::timing_with_defaults;
 use crate::node::peers::{address_book, join};
-use crate::node::recording;
+use crate::node::{exposure, recording};
 use crate::runtime::run_loop::Clock;
 
 /// Greatest size of a commit that is resent in full, in bytes. For a longer commit the node first asks for the outcome
@@ -132,6 +132,10 @@ fn build_core_setup(
         process: control::Process {
             imported: imported.clone(),
             memory: memory::limit_for_core(&config.limits, &config.me().name).map(Box::new),
+            exposure: Some(Box::new(control::Exposure {
+                unchecked_peer_port: exposure::unchecked_peer_port(config).unwrap_or_default(),
+                ..process.exposure.as_deref().cloned().unwrap_or_default()
+            })),
             ..process.clone()
         },
         members: founders.iter().map(member).collect(),

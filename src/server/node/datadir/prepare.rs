@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use packmaster_core::control::Role;
+use packmaster_core::datadir::files::CHECKS_USERS;
 pub(crate) use packmaster_core::datadir::founders::write_founders;
 use packmaster_core::datadir::founders::{MEMBERS, has_usable_raft_log, read_founders};
 use packmaster_core::datadir::import::{self, ImportError};
@@ -15,7 +16,8 @@ pub use packmaster_core::node::FIRST;
 use packmaster_core::raft::RaftLog;
 use packmaster_core::shelf::ShelfError;
 use packmaster_core::storage::checked::CheckedDisk;
-use packmaster_core::storage::{Disk, DiskError, disk_space};
+use packmaster_core::storage::task::CURRENT;
+use packmaster_core::storage::{Disk, DiskError, disk_space, whole};
 use packmaster_core::types::NodeId;
 use packmaster_proto::control::Imported;
 use slog::{Logger, info, warn};
@@ -72,6 +74,9 @@ impl PrepareError {
     }
 }
 
+const CHECKS_USERS_TEXT: &str =
+    "While this file exists, a node without TLS checks which user connects to its peer port.\n";
+
 pub struct PreparedDataDirectory {
     /// The only access to its files: nothing else in this process opens the directory.
     pub disk: Arc<CheckedDisk>,
@@ -117,6 +122,9 @@ pub(crate) fn prepare_locked(
     // The directory may be a fresh copy, and the node's own syncs cover only what it writes.
     durable::sync_tree(&config.data)
         .map_err(|error| disk_error("sync", &config.data.to_string_lossy(), error))?;
+    if !disk.exists(identity::NAME)? && !disk.exists(CURRENT)? {
+        whole::write(&*disk, CHECKS_USERS, CHECKS_USERS_TEXT.as_bytes())?;
+    }
     let all_files: Arc<dyn Disk> = disk.clone();
     super::salvage::apply_stored_decision(&all_files, &node_config_for_rescue(config), log)?;
     rescue::carry_out(&all_files, &node_config_for_rescue(config), log)?;

@@ -28,6 +28,7 @@ use self::read_half::{MessageSource, feed_messages_to_core};
 use super::address_book::AddressBook;
 use super::hello::{OwnIdentity, PeerKind};
 use super::links::InboundPeerNotifier;
+use crate::config::CtlSocketConfig;
 pub(crate) use crate::net::ACCEPT_PAUSE;
 use crate::net::admission::{IpAllowlistFilter, PortKind};
 use crate::net::frame::{ADMIN_BYTES_MAX, FrameError, FrameReader, HELLO_BYTES_MAX};
@@ -54,6 +55,8 @@ pub(crate) struct PeerPortContext {
     pub book: AddressBook,
     pub me: OwnIdentity,
     pub guard: TransportSecurity,
+    /// For connections without TLS. None: each of them is an administrator's.
+    pub local_user_roles: Option<CtlSocketConfig>,
     pub to_core: InputSender,
     pub gateway: AdminGateway,
     /// Tells this node's links when a peer connects or disconnects.

@@ -7,6 +7,8 @@ use std::time::Instant;
 use packmaster_core::admin::model::{NodeStatus, Status};
 use packmaster_core::admin::render::shell::quoted;
 use packmaster_core::admin::status::authority::{AuthorityStatus, running_holders};
+use packmaster_server::enrolment::home::EnrolmentDirectory;
+use packmaster_server::enrolment::surrender::{SURRENDER_TIME_MAX, ca_directories};
 use packmaster_server::security::{revoke_removed_member, revoke_replaced_disk_cert};
 
 use crate::client::Client;
@@ -22,8 +24,8 @@ pub(super) fn revoke(
     may_revoke: bool,
 ) -> Option<String> {
     before.nodes.iter().find_map(|node| node.certificate.as_ref())?;
-    if let Some(authority) = &before.authority {
-        return Some(builtin_ca_removal_text(member, before, authority));
+    if before.authority.is_some() {
+        return Some(builtin_ca_removal_text(before).to_owned());
     }
     let shown = before.node(member).and_then(|node| node.certificate.as_ref());
     let name = shown.and_then(|shown| shown.name.as_deref()).unwrap_or(member);
@@ -143,8 +145,8 @@ fn old_disk_text_for_built_in_ca(
             );
         }
         holders if holders.iter().any(|name| name == member) => {
-            text += "\nWarning: the old disk has a copy of the CA key, which can still issue certificates for this \
-                cluster. If others can get that disk, see \"A key was stolen\" in guides/security.md.";
+            text +=
+                &format!("\nThe old disk has a copy of the CA key. {}", key_left_advice(member));
         }
         _ => {}
     }
@@ -152,22 +154,55 @@ fn old_disk_text_for_built_in_ca(
 }
 
 /// The outcome in a cluster of `serve` and `join`, where the members with the CA key revoke the certificate themselves.
-fn builtin_ca_removal_text(member: &str, before: &Status, authority: &AuthorityStatus) -> String {
-    let member = before.node(member).map_or(member, |node| &node.name);
+fn builtin_ca_removal_text(before: &Status) -> &'static str {
     // A running holder has passed its key on.
-    let mut text = if running_holders(before).next().is_some() {
-        "Its certificate is revoked automatically.".to_owned()
+    if running_holders(before).next().is_some() {
+        "Its certificate is revoked automatically."
     } else {
-        "No other running member has the CA key, so its certificate is not revoked yet: see `packmaster \
-         status`.".to_owned()
-    };
-    if authority.holders.iter().any(|name| name == member) {
-        text += &format!(
-            "\nWarning: {member} has a copy of the CA key, which can still issue certificates for this cluster. Delete \
-             the directories `authority*` in its data directory. If you cannot: packmaster ctl authority --replace"
-        );
+        "No other running member has the CA key, so its certificate is not revoked yet: see `packmaster status`."
     }
-    text
+}
+
+/// What has become of the CA key of a removed member; None if it had none. With `wait`, a running member gets the time
+/// to delete it. `own_dir` is the member's directory if the member itself was asked.
+pub(super) fn ca_key_outcome(
+    client: &Client,
+    member: &str,
+    before: &Status,
+    own_dir: Option<&EnrolmentDirectory>,
+    wait: bool,
+) -> Option<String> {
+    let (node, authority) = before.node(member).zip(before.authority.as_ref())?;
+    let name = &node.name;
+    authority.holders.iter().chain(&authority.inaccessible).find(|holder| *holder == name)?;
+    if node.answering && !wait {
+        return Some(format!(
+            "{name} deletes its copy of the CA key when it has left. If that fails, `packmaster status` says so."
+        ));
+    }
+    let is_deleted = || match own_dir {
+        Some(home) => ca_directories(home).is_ok_and(|found| found.is_empty()),
+        None => client.status().is_ok_and(|status| {
+            status.own_node().is_some_and(|own| own.in_step)
+                && status.authority.is_some_and(|now| !now.former_holders.contains(name))
+        }),
+    };
+    let began = Instant::now();
+    while node.answering && began.elapsed() < SURRENDER_TIME_MAX {
+        if is_deleted() {
+            return Some(format!("{name} has deleted its copy of the CA key."));
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    Some(format!("{name} has not confirmed that its CA key is deleted. {}", key_left_advice(name)))
+}
+
+fn key_left_advice(member: &str) -> String {
+    format!(
+        "Whoever has that key can enter the cluster, until you run `packmaster ctl authority --replace`. If the disk \
+         is destroyed, or you have deleted its directories `authority*`: packmaster ctl authority --destroyed {}",
+        quoted(member)
+    )
 }
 
 fn wait_until_member_left(client: &Client, member: &str) -> bool {

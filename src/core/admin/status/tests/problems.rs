@@ -2,8 +2,9 @@
 
 use packmaster_proto::control::proxy_trouble::Cause;
 use packmaster_proto::control::{
-    ArchiveDirectory, ArchiveReport, Archiver, CatchUpReport, Chase, Decision, DirectoryAccess,
-    EnrolmentReport, FilesReport, LostEnd, Outrun, ProxyTrouble, TailLost, UnseenTail, UnseenTails,
+    ArchiveDirectory, ArchiveReport, Archiver, CaKeyDisk, CatchUpReport, Chase, Decision,
+    DirectoryAccess, EnrolmentReport, Exposure, FilesReport, LostEnd, Outrun, ProxyTrouble,
+    TailLost, UnseenTail, UnseenTails,
 };
 
 use super::*;
@@ -43,6 +44,11 @@ fn enrol(view: &mut ClusterView, holders: &[u64]) {
         report(view, id).enrolment =
             Some(EnrolmentReport { has_key, is_certified: true, ..Default::default() });
     }
+}
+
+fn exposure(view: &mut ClusterView, id: u64) -> &mut Exposure {
+    let process = Process { pid: 7, data_dir: "/d".into(), ..Process::default() };
+    report(view, id).process.insert(process).exposure.get_or_insert_default()
 }
 
 fn notice(view: &mut ClusterView, kind: OddityKind, age_ms: u64) {
@@ -111,6 +117,20 @@ const BESIDE_THE_VERDICT: &[(&str, Damage)] = &[
     }),
     ("backup_old", |view| report(view, 1).backup_wall_us = 1),
     ("ca_key_missing", |view| enrol(view, &[])),
+    ("ca_key_left", |view| {
+        enrol(view, &[1, 2]);
+        let disk = CaKeyDisk { disk_id: "0123".into(), name: "n4".into() };
+        for id in 1..=3 {
+            report(view, id).enrolment.as_mut().unwrap().key_disks = vec![disk.clone()];
+        }
+    }),
+    ("client_port_open", |view| exposure(view, 2).open_socket_of_systemd = "[::]:2972".into()),
+    ("client_port_open", |view| exposure(view, 2).open_to_all_pods = "0.0.0.0:2972".into()),
+    ("peer_port_unchecked", |view| exposure(view, 2).unchecked_peer_port = "[::1]:3972".into()),
+    ("private_database_open", |view| {
+        exposure(view, 1).is_private = true;
+        exposure(view, 2).has_default_port = true;
+    }),
     ("certificate_expiring", |view| {
         let expires_s = view.now_wall_us / 1_000_000 + 86_400;
         report(view, 1).certificate = Some(CertificateReport { expires_s, ..Default::default() });
@@ -227,8 +247,9 @@ fn a_verdict_that_is_not_healthy_has_a_problem_that_explains_it() {
 
 #[test]
 fn the_check_succeeds_if_nobody_has_to_act() {
-    let causes: [Damage; 7] = [
+    let causes: [Damage; 8] = [
         |_| {},
+        |view| exposure(view, 2).has_default_port = true,
         |view| enrol(view, &[1]),
         |view| _ = archive(view),
         // A new archive has time for its first upload and verification.

@@ -19,6 +19,9 @@ use crate::node::state::{
 use crate::replication::requests::{self, ReplyEnvelope, RequestEnvelope};
 use crate::types::{BootId, CommitId, ConnId, Epoch, LinkId, Now, Seq};
 
+/// The path of a proxy's directory is cut to this length, since heartbeats repeat it.
+const DIRECTORY_CHARS_MAX: usize = 256;
+
 #[derive(Serialize, Deserialize)]
 pub struct FollowingProxy {
     link: LinkId,
@@ -29,6 +32,7 @@ pub struct FollowingProxy {
     client_count: u64,
     recent_outcome_counts: (u64, u64),
     certificate_name_and_expiry: (String, u64),
+    default_port_in: String,
     feed: ProxyFeedSender,
     claimed_position: Option<ProxyClaimedPosition>,
     position_verdict: PositionVerdict,
@@ -59,6 +63,7 @@ impl FollowingProxy {
             client_count: 0,
             recent_outcome_counts: (0, 0),
             certificate_name_and_expiry: Default::default(),
+            default_port_in: String::new(),
             feed: ProxyFeedSender::new(link, incarnation, follow),
             claimed_position: claim,
             position_verdict: claim.map_or(PositionVerdict::Proved, |_| PositionVerdict::Pending),
@@ -111,6 +116,7 @@ impl FollowingProxy {
             knows_restores: true,
             certificate_name: self.certificate_name_and_expiry.0.clone(),
             certificate_expires_s: self.certificate_name_and_expiry.1,
+            default_port_in: self.default_port_in.clone(),
         }
     }
 
@@ -118,6 +124,7 @@ impl FollowingProxy {
         self.client_count = ping.clients;
         let name = ping.certificate_name.chars().take(super::PROXY_NAME_CHARS_MAX).collect();
         self.certificate_name_and_expiry = (name, ping.certificate_expires_s);
+        self.default_port_in = ping.default_port_in.chars().take(DIRECTORY_CHARS_MAX).collect();
         self.recent_outcome_counts = (ping.recent_commits, ping.recent_conflicts);
         self.feed.on_ping(ping);
         let is_past_claim =

@@ -11,7 +11,7 @@ use packmaster_proto::admin::ConfigSet;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::control::EnrolmentReport;
 use slog::{Logger, warn};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::console::ReadinessPrinter;
 use super::joining::JoinProgressBar;
@@ -122,7 +122,7 @@ pub(in crate::node) async fn run_background(
             (None, Some(_)) => STARTUP_POLL_INTERVAL,
             (None, None) => POLL_INTERVAL,
         };
-        sleep(pause).await;
+        let _ = timeout(pause, this.ledger_news.notified()).await;
     }
 }
 
@@ -172,11 +172,15 @@ fn build_enrolment_report(this: &EnrolmentService) -> Result<EnrolmentReport> {
     let refused_caller =
         lock(&this.refused_handshakes).persistently_failing_ip(Instant::now().into_std());
     let original = this.original();
+    let is_trusted =
+        |ca: &String| HEXLOWER.decode(ca.as_bytes()).is_ok_and(|ca| bundle.has_root(&ca));
+    let ledger = EnrolmentLedger::read(&this.directory).unwrap_or_default();
     Ok(EnrolmentReport {
         refused_caller: refused_caller.map_or_default(|caller| caller.to_string()),
         authority: HEXLOWER.encode(&bundle.newest().fingerprint),
         since_s: u64::try_from(bundle.newest().since).unwrap_or(0),
         has_key,
+        key_disks: ledger.key_disks.report(is_trusted),
         key_is_damaged: key_error.is_some() && !issuer.is_ca_key_inaccessible(),
         key_error: key_error.unwrap_or_default(),
         clocks,

@@ -19,6 +19,7 @@ use super::requests::execute_order_here;
 use super::{EnrolmentService, ask_core, fetch_status, member_peer_addresses, recovery, sharing};
 use crate::enrolment::address::is_same_address;
 use crate::enrolment::call::CallError;
+use crate::enrolment::key_disks::KeyDisks;
 use crate::enrolment::ledger::{EnrolmentLedger, unix_time_s};
 use crate::enrolment::token::role_name;
 use crate::enrolment::{EnrolmentError, Result, refuse};
@@ -100,6 +101,12 @@ async fn dispatch_request(
         let status = fetch_status(gateway).await?;
         let certificate = recover.certificate;
         return this.blocking(move |this| recovery::answer(this, &certificate, &status)).await;
+    }
+    if let EnrolmentMessage::Node(node_request::Kind::CaKeyReceipt(receipt)) = call {
+        let status = fetch_status(gateway).await?;
+        let take = move |disks: &mut KeyDisks| disks.take_receipt(&receipt, &status);
+        this.blocking(move |this| this.change_key_disks(take)).await?;
+        return Ok(Reply::default());
     }
     let is_ours = |cluster: &String| *cluster == this.credentials.get().identity.cluster;
     let Some(caller) = certificate.filter(|caller| is_ours(&caller.identity.cluster)) else {

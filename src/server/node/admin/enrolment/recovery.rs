@@ -2,6 +2,7 @@
 //! expired and can be renewed, or whether the node was removed. A proxy with an expired certificate does the same.
 
 use packmaster_core::admin::model::Status;
+use packmaster_core::admin::model::words::NodeRole;
 use packmaster_proto::entry::Reply;
 
 use super::{EnrolmentService, other_members};
@@ -42,7 +43,12 @@ pub(super) fn answer(this: &EnrolmentService, certificate: &str, status: &Status
         return refuse("this is no certificate");
     };
     if EnrolmentLedger::read(&this.directory)?.removed_member_serials.contains(&issued.serial_hex) {
-        return Ok(Reply { is_removed: true, ..Reply::default() });
+        let stays = status
+            .own_node()
+            .is_some_and(|own| own.in_step && own.raft_voter && !own.is(NodeRole::Leaving));
+        let ca = stays.then(|| lock(&this.issuer).make_ca_key_durable().ok()).flatten();
+        let voter_has_key_of = ca.unwrap_or_default().into();
+        return Ok(Reply { is_removed: true, voter_has_key_of, ..Reply::default() });
     }
     let issuer = lock(&this.issuer);
     if issued.is_valid_now() || !issuer.has_key() {

@@ -177,6 +177,12 @@ pub(super) fn execute_order_here(
             info!(log, "revoked certificates"; "of" => printable(&order.revoke), "asked_by" => asked_by);
             Ok(Value::Null)
         }
+        None if !order.destroyed.is_empty() => {
+            declare_destroyed(this, &order.destroyed, status)?;
+            info!(log, "a disk with the CA key is declared destroyed"; "of" => printable(&order.destroyed),
+                "asked_by" => asked_by);
+            Ok(Value::Null)
+        }
         None => return refuse_order("this node does not support that request"),
     };
     Ok(json.expect("texts are always representable"))
@@ -197,9 +203,30 @@ fn send_ca_key_to_member(this: &EnrolmentService, name: &str, status: &Status) -
         return refuse_order(format!("{name} is not a voter, and only voters get the CA key"));
     }
     let request = node_request::Kind::StoreCaKey(CaKey { key: lock(&this.issuer).ca_key_pem()? });
+    // The receiver may be lost before it reports the key.
+    this.change_key_disks(|disks| {
+        disks.record_holder(node, status);
+        Ok(())
+    })?;
     let tls = this.client_tls();
     let reply = send_node_request(&node.addresses.peer, &tls, Some(certified_name(node)), request);
     reply.map(drop).map_err(|error| explain_failure(error, node, "packmaster ctl authority"))
+}
+
+fn declare_destroyed(this: &EnrolmentService, name: &str, status: &Status) -> Result<()> {
+    sharing::exchange_ledgers(this, status, true)?;
+    if !this.change_key_disks(|disks| Ok(disks.declare_destroyed(name, status)))? {
+        return refuse(match status.node(name) {
+            Some(_) => format!(
+                "{name} is a member, and no former disk of it has had the CA key. If its disk is destroyed, first \
+                 remove the member or replace the disk"
+            ),
+            None => format!(
+                "no former disk of {name:?} has had the CA key: see `packmaster ctl authority`"
+            ),
+        });
+    }
+    sharing::exchange_ledgers(this, status, false).map(drop)
 }
 
 fn revoke(this: &EnrolmentService, name: &str, force: bool, status: &Status) -> Result<()> {

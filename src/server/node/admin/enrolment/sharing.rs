@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use packmaster_core::admin::model::{NodeStatus, Status};
+use packmaster_core::admin::problems::PRIVATE_DATABASE_OPEN_CODE;
 use packmaster_core::admin::render::shell::quoted;
 use packmaster_proto::entry::node_request::Kind;
 use packmaster_proto::entry::{Invite, Reply};
@@ -25,7 +26,11 @@ pub(super) fn merge(this: &EnrolmentService, json: &[u8]) -> Result<Reply> {
     let theirs = serde_json::from_slice(json)
         .or_else(|_| refuse("the list of invitations cannot be read"))?;
     EnrolmentLedger::update_on_disk(&this.directory, |ledger| {
+        let key_disks = ledger.key_disks.clone();
         ledger.merge(theirs, unix_time_s());
+        if ledger.key_disks != key_disks {
+            this.ledger_news.notify_one();
+        }
         Ok(Reply { json: ledger.to_shared_json().into(), ..Reply::default() })
     })
 }
@@ -66,8 +71,11 @@ pub(super) fn invite_with_unique_name(
     asked_by: &str,
     status: &Status,
 ) -> Result<NewInvitation> {
+    let is_private = this.serves_privately
+        || status.problems.iter().any(|problem| problem.code == PRIVATE_DATABASE_OPEN_CODE);
     let write = |invite: &Invite| {
-        lock(&this.issuer).invite(invite, asked_by, &this.own_peer_address(status), status)
+        let address = this.own_peer_address(status);
+        lock(&this.issuer).invite(invite, asked_by, &address, is_private, status)
     };
     let is_chosen_here = wanted.name.is_empty();
     for _ in 0..NAME_CHOICE_ATTEMPTS {

@@ -44,18 +44,17 @@ pub(in crate::node) fn identity_from_certificate(
     }
 }
 
-/// The user of a member's host who is behind a connection, on a node created by `serve` or `join`. The error has the
-/// same form as that of `identity_from_certificate`.
+/// The user of a member's host who is behind a connection. The error has the same form as that of
+/// `identity_from_certificate`.
 pub(super) async fn authenticate_host_user(
     port: &PeerPortContext,
     hello: &Hello,
     identity: Option<&Identity>,
     ends: (SocketAddr, SocketAddr),
 ) -> Result<Option<Principal>, (String, bool)> {
-    match (identity, port.gateway.enrolment()) {
+    match (identity, &port.local_user_roles) {
         (Some(identity), _) => Ok(relay::relayed_user(port, hello, identity)),
-        (None, Some(enrolment)) => {
-            let roles = &enrolment.local_user_roles;
+        (None, Some(roles)) => {
             let user = authenticate_loopback_user(hello, ends, roles, &port.me.cluster);
             user.await.map(Some).map_err(|why| (why, false))
         }
