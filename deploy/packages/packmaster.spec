@@ -35,6 +35,8 @@ tools for administrators. It starts nothing by itself.
 %install
 cp -a "%{files_directory}/." "%{buildroot}"
 
+%pre -f %{before_upgrade}
+
 %post
 # Enables, starts and restarts nothing: several hosts may get an upgrade in the same minute, while a cluster must be
 # restarted one node at a time.
@@ -72,9 +74,12 @@ set -- packmaster-backup.timer packmaster-backup.service \
 systemctl --quiet --no-reload disable "$@" || :
 
 %postun
-if [ "$1" = 0 ] && [ -d /run/systemd/system ]; then
-    systemctl daemon-reload || :
-fi
+[ "$1" = 0 ] || exit 0
+# What before-upgrade has made. It would open the socket of a later installation.
+rm -f /etc/systemd/system/packmaster.socket.d/00-all-addresses.conf \
+    /etc/systemd/system/packmaster.socket.d/00-all-addresses.conf.new
+rmdir /etc/systemd/system/packmaster.socket.d 2>/dev/null || :
+[ ! -d /run/systemd/system ] || systemctl daemon-reload || :
 
 %files
 %dir /etc/packmaster
