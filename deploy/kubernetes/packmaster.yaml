@@ -2,8 +2,8 @@
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  # If the namespace has an earlier ConfigMap `packmaster`, the nodes use that one; see `volumes` below.
-  name: packmaster-config
+  # If the namespace has the ConfigMap of earlier manifests, the nodes use that one; see `volumes` below.
+  name: packmaster-nodes
   labels: {app.kubernetes.io/name: packmaster}
 data:
   # The StatefulSet sets `node`, `tls.cert` and `tls.key`.
@@ -13,13 +13,11 @@ data:
     data = "/var/lib/packmaster/data"
 
     [listen]
-    durus = "0.0.0.0:2972"
+    # Applications use a proxy, which has a certificate for the peer port. To let pods connect without one, see
+    # guides/kubernetes.md#connect-without-a-proxy.
+    durus = "127.0.0.1:2972"
     peer = "0.0.0.0:3972"
     http = "0.0.0.0:4972"
-
-    # Put the network of your pods here. The NetworkPolicy below chooses among them.
-    [listen.allow]
-    durus = ["10.0.0.0/8", "100.64.0.0/10", "172.16.0.0/12", "192.168.0.0/16"]
 
     [tls]
     ca = "/etc/packmaster/tls/ca.pem"
@@ -47,6 +45,8 @@ data:
 ---
 # One Service for each pod. Nodes accept a member only when it answers at its address. A new pod has a new IP address,
 # which DNS caches hide for up to 30 s, but the IP address of a Service stays the same.
+# The port `durus` leads nowhere while listen.durus is on loopback. Without it, `kubectl apply` would cut off the
+# clients of a cluster whose configuration opens that port.
 apiVersion: v1
 kind: Service
 metadata:
@@ -101,17 +101,6 @@ spec:
     - {name: peer, port: 3972, targetPort: peer}
     - {name: http, port: 4972, targetPort: http}
 ---
-# For applications: any node that is ready.
-apiVersion: v1
-kind: Service
-metadata:
-  name: packmaster
-  labels: {app.kubernetes.io/name: packmaster}
-spec:
-  selector: {app.kubernetes.io/name: packmaster}
-  ports:
-    - {name: durus, port: 2972, targetPort: durus}
----
 # For updates and `kubectl drain`: a ready pod is evicted only while both others are ready.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -123,23 +112,21 @@ spec:
   selector:
     matchLabels: {app.kubernetes.io/name: packmaster}
 ---
-# Whoever reaches the Durus port can change all objects, and so run code in every client.
+# A second line of defence, which not every network plugin enforces. The peer port also asks for a certificate.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  name: packmaster
+  name: packmaster-peers
   labels: {app.kubernetes.io/name: packmaster}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: packmaster}
   policyTypes: [Ingress]
   ingress:
-    # Applications. Their proxies use the peer port.
+    # The proxies of applications, and the other nodes.
     - from:
         - podSelector:
             matchLabels: {packmaster-client: "true"}
-      ports: [{port: durus}, {port: peer}]
-    - from:
         - podSelector:
             matchLabels: {app.kubernetes.io/name: packmaster}
       ports: [{port: peer}]
@@ -250,9 +237,10 @@ spec:
         - name: config
           projected:
             sources:
-              - configMap: {name: packmaster-config}
-              # Only earlier manifests create this one. Its file replaces the one above, so that the members keep their
-              # addresses; see guides/kubernetes.md#if-there-is-a-configmap-named-packmaster.
+              - configMap: {name: packmaster-nodes}
+              # Only earlier manifests create these. Their file replaces the one above, so that clients and members keep
+              # their addresses; see guides/kubernetes.md#if-there-is-an-earlier-configmap.
+              - configMap: {name: packmaster-config, optional: true}
               - configMap: {name: packmaster, optional: true}
         - name: tls
           projected:
