@@ -1,4 +1,4 @@
-"""deploy/haproxy and deploy/wsgi, unchanged, in front of the cluster of deploy/three-hosts.
+"""deploy/haproxy and deploy/wsgi in front of the cluster of deploy/three-hosts, with the ports opened as they advise.
 
 The test runs in a network of its own, 10.0.0.0/24. The nodes and the applications are on its bridge, and each of the two
 load balancers has a namespace. Needs haproxy, keepalived, curl, ip and unshare.
@@ -6,6 +6,7 @@ load balancers has a namespace. Needs haproxy, keepalived, curl, ip and unshare.
 import csv
 import json
 import os
+import re
 import signal
 import socket
 import sys
@@ -15,10 +16,13 @@ from concurrent.futures import ThreadPoolExecutor
 
 from durus.client_storage import ClientStorage
 
-from common import BINARY, DEPLOY, PATIENCE_S, Scene, attempt, http, need, run, shell, step, wait_for
+import guide
+from access import reads
+from common import BINARY, DEPLOY, PATIENCE_S, Scene, attempt, end, http, need, run, shell, step, wait_for
 
 NODES = {'n1': '10.0.0.1', 'n2': '10.0.0.2', 'n3': '10.0.0.3'}
 BALANCERS = {'lb1': '10.0.0.11', 'lb2': '10.0.0.12'}
+NETWORK = '10.0.0.0/24'
 SHARED = '10.0.0.10'
 STRANGER = '10.0.1.1'
 PEERS = ','.join(f'{host}:3972' for host in NODES.values())
@@ -48,13 +52,16 @@ class Cluster:
         self.scene, self.processes = scene, {}
         for line in ['init shop', 'proxy web1', *(f'node {name}' for name in NODES)]:
             run(BINARY, 'cert', *line.split(), cwd=scene.home)
+        example = (DEPLOY / 'three-hosts/packmaster.toml').read_text()
+        (scene.home / 'packmaster.toml').write_text(guide.with_open_client_port(example, NETWORK))
         for name in NODES:
             self.start(name)
 
     def start(self, name):
         home = self.scene.home
         files = (f'--set=tls.{key}={home}/certs/node-{name}/{key}.pem' for key in ['ca', 'cert', 'key'])
-        self.processes[name] = self.scene.spawn(name, BINARY, 'node', '--config', DEPLOY / 'three-hosts/packmaster.toml',
+        self.processes[name] = self.scene.spawn(name, BINARY, 'node', '--config', home / 'packmaster.toml',
+                                                f'--set=listen.durus={NODES[name]}:2972',
                                                 f'--set=node={name}', f'--set=data={home / name}', *files)
 
     def kill(self, name):
@@ -76,10 +83,22 @@ class Cluster:
 class Balancer:
     def __init__(self, scene, name):
         self.scene, self.name, self.within = scene, name, ['ip', 'netns', 'exec', name]
+        self.configuration = DEPLOY / 'haproxy/haproxy.cfg'
         self.start_haproxy()
 
     def start_haproxy(self):
-        self.haproxy = self.scene.spawn(f'haproxy-{self.name}', *self.within, 'haproxy', '-db', '-f', DEPLOY / 'haproxy/haproxy.cfg')
+        self.haproxy = self.scene.spawn(f'haproxy-{self.name}', *self.within,
+                                        'haproxy', '-db', '-f', self.configuration)
+
+    def open_to_the_network(self) -> None:
+        """Until then, only its own host gets in."""
+        wait_for('a client on its host', lambda: reads(self.within, '127.0.0.1:2972'))
+        assert not any(reads([], f'{BALANCERS[self.name]}:{port}') for port in (2972, 2973))
+        text = re.sub(r'bind 127.0.0.1(:297[23])', r'bind \1', self.configuration.read_text())
+        self.configuration = self.scene.home / f'haproxy-{self.name}.cfg'
+        self.configuration.write_text(text.replace('src 127.0.0.1', f'src 127.0.0.1 {NETWORK}'))
+        end(self.haproxy)
+        self.start_haproxy()
 
     def start_keepalived(self):
         files = self.scene.home / f'keepalived-{self.name}'
@@ -288,6 +307,7 @@ def main():
         cluster = Cluster(scene)
         balancers = [Balancer(scene, name) for name in BALANCERS]
         for balancer in balancers:
+            balancer.open_to_the_network()
             balancer.start_keepalived()
         routing(cluster, balancers[0])
         failures(scene, cluster, balancers[0])

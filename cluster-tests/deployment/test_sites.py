@@ -20,6 +20,7 @@ from durus.connection import Connection
 from durus.file_storage import FileStorage
 from durus.persistent_list import PersistentList
 
+import guide
 from common import DEPLOY, Scene, need, run, skip, step, wait_for
 from sites import ADDRESSES, FIRST, ROUND_TRIP_MS, SECOND, Sites, blocks, durus
 
@@ -80,14 +81,19 @@ def start_first_site(sites):
     root['old'] = PersistentList(PersistentList([random.randbytes(PIECE)]) for _ in range((MIB << 20) // PIECE))
     connection.commit()
     connection.get_storage().close()
+    example = guide.with_open_client_port((DEPLOY / 'three-hosts' / 'packmaster.toml').read_text(), '10.0.0.0/24')
     for name in FIRST:
-        sites.configure(name, f'import = "{file}"\n' + (DEPLOY / 'three-hosts' / 'packmaster.toml').read_text())
+        sites.configure(name, f'import = "{file}"\n{example}')
     sites.start(*FIRST)
     wait_for('the first site', lambda: sites.status('n1')['verdict'] == 'healthy')
 
 
 def add_second_site(sites):
     configuration, commands = blocks('Set it up')
+    opened = 'listen.durus = "0.0.0.0:2972"\nlisten.allow.durus = ["10.0.1.0/24"]'
+    closed = 'listen.durus = "127.0.0.1:2972"'
+    assert closed in configuration
+    configuration = configuration.replace(closed, opened)
     for name in SECOND:
         sites.configure(name, configuration.replace('advertise = "10.0.1.4"', f'advertise = "{ADDRESSES[name]}"'))
     carried = sites.carried()
