@@ -42,6 +42,18 @@ class Cluster(Machine):
         [proxy] = self.processes('proxy')
         return ['nsenter', f'--net={proxy}/ns/net']
 
+    def start_stranger(self) -> list[str]:
+        """Starts a pod without a label or a certificate. Returns the words that run a program in its network."""
+        self.kubectl('run stranger --image=registry.example.com/shop:1.0 -- sleep 12345')
+        pid = wait_for('the pod', lambda: run(*self.within(), 'pgrep', '--full', '^sleep 12345$')).strip()
+        return ['nsenter', f'--net=/proc/{self.pid}/root/proc/{pid}/ns/net']
+
+    def service(self, name: str, port: int = 2972) -> str:
+        return f'{self.get(f"service {name}")["spec"]["clusterIP"]}:{port}'
+
+    def pod_addresses(self, port: int = 2972) -> list[str]:
+        return [f'{self.get(f"pod {pod}")["status"]["podIP"]}:{port}' for pod in PODS]
+
     def writers(self, name: str) -> Writers:
         return self.scene.writers([SIDECAR], name=name, clients=2, within=self.in_application())
 

@@ -5,9 +5,11 @@ Needs a running Docker Engine, Compose 1 or later, and readelf.
 import json
 import os
 import shutil
+from pathlib import Path
 
 import guide
 import image
+from access import enters_peer_port, network_of, problems, reads
 from common import BINARY, DEPLOY, Scene, attempt, need, run, shell, step, wait_for
 
 NAMES = ['n1', 'n2', 'n3']
@@ -63,6 +65,36 @@ class Project:
     def wait_healthy(self):
         wait_for('a healthy cluster', lambda: all(self.status(name)['verdict'] == 'healthy' for name in NAMES))
         return self.status('n1')['master']
+
+
+def check_who_gets_in(scene: Scene, tag: str, nodes: list[str]) -> None:
+    """Each local user is a client, but no administrator. Another host, here a container in another network, is out."""
+    other = image.start(scene, 'stranger', tag, 'ctl', 'status', '--watch')
+    details = image.inspect(other)
+    [network] = details['NetworkSettings']['Networks'].values()
+    for node in nodes:
+        published = {port: found for port, found in image.inspect(node)['NetworkSettings']['Ports'].items() if found}
+        [binding] = published.pop('2972/tcp')
+        assert (binding['HostIp'], published) == ('127.0.0.1', {}), (binding, published)
+        assert reads([], f'127.0.0.1:{binding["HostPort"]}')
+        assert not reads(network_of(details['State']['Pid']), f'{network["Gateway"]}:{binding["HostPort"]}')
+        assert not enters_peer_port([], f'{image.address(node)}:3972')
+    run('docker', 'rm', '--force', other)
+
+
+def check_removed_member_is_out(removed: str, remaining: str) -> None:
+    """Removes n2, which has the CA key, from the cluster of these two containers."""
+    [volume] = [Path(it['Source']) for it in image.inspect(removed)['Mounts'] if it['Type'] == 'volume']
+
+    def admits_n2() -> bool:
+        return enters_peer_port([], f'{image.address(remaining)}:3972', volume / 'tls')
+
+    packmaster = ['docker', 'exec', remaining, 'packmaster']
+    assert admits_n2() and list(volume.rglob('ca.key'))
+    run(*packmaster, 'ctl', 'member', 'remove', 'n2', '--wait', '--force', '--reason=test')
+    wait_for('n2 to delete the CA key', lambda: not list(volume.rglob('ca.key')))
+    wait_for('the refusal of n2', lambda: not admits_n2())
+    wait_for('the receipt', lambda: 'ca_key_left' not in problems(json.loads(run(*packmaster, 'status', '--json'))))
 
 
 def first_start(project):
@@ -199,6 +231,7 @@ def with_tokens(scene, tag):
         follow(drop_tokens, 'one_at_a_time')
         wait_healthy()
         check_up_changes_nothing()
+        check_who_gets_in(scene, tag, list(containers()))
         writers = scene.writers(ADDRESSES, name='invited')
         before = containers()
         follow(guide.commands('containers.md', 'Replace the containers')[0], 'one_at_a_time')
@@ -221,6 +254,8 @@ def with_tokens(scene, tag):
         check_up_changes_nothing()
         writers.wait_for_progress()
         writers.check(*ADDRESSES)
+        step('n2 is removed')
+        check_removed_member_is_out(compose('ps -q n2').strip(), compose('ps -q n3').strip())
     finally:
         (scene.home / 'tokens.log').write_text(compose('logs --no-color'))
         compose('down --volumes --timeout 0')
@@ -239,6 +274,7 @@ def main():
 
         project = Project(scene, tag)
         first_start(project)
+        check_who_gets_in(scene, tag, [project.container(name) for name in NAMES])
         writers = scene.writers(ADDRESSES)
         proxy = start_proxy(project)
         proxied = scene.writers([f'{image.address(proxy)}:2972'], name='proxied', clients=1)

@@ -14,13 +14,17 @@ import sys
 import textwrap
 import time
 
+import guide
+from access import enters_peer_port, network_of, problems, reads
 from common import BINARY, DEPLOY, Scene, attempt, need, run, step, wait_for
-from hosts import Lan, Process
+from hosts import Host, Lan, Process
 
 NO_NETWORK_S = float(os.environ.get('NO_NETWORK_S', 8))
 # In place of the units' limits, which are too long to wait for.
 WATCHDOG_S = 5
 CONFIG = '/etc/packmaster/packmaster.toml'
+SOCKET_DROP_INS = '/etc/systemd/system/packmaster.socket.d'
+CLIENTS = '10.0.0.254'
 UNITS = ['packmaster', 'packmaster-proxy', 'packmaster-backup']
 
 
@@ -131,6 +135,28 @@ def install(site):
     assert 'root@db1' in sh(db1, 'packmaster ctl history'), 'the unit hides the name of the host'
 
 
+def check_strangers(site: Site, host: Host) -> None:
+    """Another local user is a client, but no administrator. Another host is neither."""
+    local, remote = network_of(host.init()), network_of(site.app.init())
+    assert reads(local, '127.0.0.1:2972')
+    assert not fails(host, 'packmaster ctl history') and fails(host, 'runuser -u nobody -- packmaster ctl history')
+    assert not reads(remote, f'{host.address}:2972')
+    assert not any(enters_peer_port(network, f'{host.address}:3972') for network in (local, remote))
+
+
+def open_client_port(site: Site) -> None:
+    """For the clients of this test, which are not on the host app."""
+    for host in site.nodes:
+        check_strangers(site, host)
+    opened = guide.with_open_client_port(site.app.path('/root/packmaster.toml').read_text(), CLIENTS)
+    site.app.path('/root/packmaster.toml').write_text(opened)
+    for host in site.nodes:
+        host.path(CONFIG).write_text(opened)
+        sh(host, 'systemctl restart packmaster')
+        site.wait_healthy()
+    check_strangers(site, site.nodes[0])
+
+
 def sandbox(site):
     db1 = site.nodes[0]
     assert sh(db1, 'systemd-analyze verify --man=no /usr/lib/systemd/system/packmaster* 2>&1') == ''
@@ -147,8 +173,9 @@ def sandbox(site):
 
 def unix_socket(site):
     db1, path = site.nodes[0], '/run/packmaster/durus.sock'
+    sh(db1, f"""sed -i 's|^durus = "0.0.0.0:2972"|durus = ["{db1.address}:2972", "{path}"]|' {CONFIG}""")
     with open(db1.path(CONFIG), 'a') as config:
-        config.write(f'[listen]\ndurus = ["{db1.address}:2972", "{path}"]\n[listen.unix]\ngroup = "www-data"\numask = "0007"\n')
+        config.write('[listen.unix]\ngroup = "www-data"\numask = "0007"\n')
     assert fails(db1, 'systemctl restart packmaster')
     wait_for('the reason', lambda: 'debian.md' in show(db1, 'StatusText'))
     drop_in(db1, 'packmaster', advised('debian.md', 'For `group = "www-data"`'))
@@ -174,6 +201,15 @@ def socket_activation(site):
     sh(db2, advised('debian.md', '## Socket activation'))
     wait_for('the socket in the journal', lambda: "systemd's socket 1" in journal(db2))
     site.wait_healthy()
+    check_strangers(site, db2)
+    assert not reads(site.lan.within(), f'{db2.address}:2972'), 'the socket replaces listen.durus'
+    _, addresses, restart = guide.commands('debian.md', 'Open the socket to other hosts')
+    db2.path(SOCKET_DROP_INS).mkdir()
+    db2.path(f'{SOCKET_DROP_INS}/override.conf').write_text(addresses)
+    sh(db2, f'systemctl daemon-reload\n{restart}')
+    site.wait_healthy()
+    check_strangers(site, db2)
+    assert 'client_port_open' not in problems(site.status())
     # The new process waits until a client has connected.
     drop_in(db2, 'packmaster', "[Service]\nExecStartPre=sh -c 'until [ -e /run/go ]; do sleep 0.1; done'\n")
     sh(db2, 'systemctl restart --no-block packmaster')
@@ -252,7 +288,7 @@ def power_cut(site):
         "[Unit]\nDefaultDependencies=no\n[Service]\nType=oneshot\nExecStart=sh -c 'until [ -e /run/go ]; do sleep 0.1; done'\n")
     sh(db1, """systemctl stop packmaster && mv /var/lib/packmaster /srv/disk
         echo /srv/disk /var/lib/packmaster none bind,nofail,x-systemd.requires=slow-disk.service >>/etc/fstab""")
-    sh(db3, f"""printf '[listen]\\ndurus = "0.0.0.0:2972"\\npeer = "0.0.0.0:3972"\\nhttp = "0.0.0.0:4972"\\n' >>{CONFIG}""")
+    sh(db3, f"""sed -i 's/^\\[listen]$/&\\npeer = "0.0.0.0:3972"\\nhttp = "0.0.0.0:4972"/' {CONFIG}""")
     for host in db2, db3:
         host.path('/etc/hosts').write_text('')
     for host in site.nodes:
@@ -308,6 +344,19 @@ def join_without_package(site):
     watchdog_restarts(app, 'packmaster')
 
 
+def remove_member(site: Site) -> None:
+    """In a cluster that is configured by hand, a removed member is out once the nodes have the revocation list."""
+    def admits_n4(host: Host) -> bool:
+        certificate = site.app.path('/etc/packmaster/tls')
+        return enters_peer_port(network_of(site.app.init()), f'{host.address}:3972', certificate)
+
+    assert all(map(admits_n4, site.nodes))
+    site.admin('packmaster ctl member remove n4 --wait')
+    site.admin(advised('security.md', '### Revoke a certificate').splitlines()[1])
+    wait_for('all nodes to refuse n4', lambda: not any(map(admits_n4, site.nodes)))
+    site.wait_healthy()
+
+
 def with_tokens(site):
     """With the package, `--service` uses its units, users and directories."""
     db1, db2, db3 = site.nodes
@@ -315,7 +364,7 @@ def with_tokens(site):
     sh(site.app, 'systemctl disable --now packmaster')
     for host in site.nodes:
         sh(host, 'systemctl disable --now packmaster packmaster-backup.timer; rm -rf /var/lib/packmaster/* /var/backups/packmaster')
-        sh(host, 'rm -r /etc/packmaster && systemd-tmpfiles --create packmaster.conf')
+        sh(host, f'rm -rf /etc/packmaster {SOCKET_DROP_INS} && systemd-tmpfiles --create packmaster.conf')
     sh(db1, 'packmaster serve --file /root/shop.durus --service')
     sh(db2, sh(db1, 'packmaster invite').strip() + ' --service')
     sh(db3, sh(db1, 'packmaster invite --proxy').strip() + ' --service --host 0.0.0.0')
@@ -329,9 +378,22 @@ def with_tokens(site):
     db2.boot()
     writers.wait_for_progress()
     assert writers.check(f'{db3.address}:2972')['reconnects'] == 0
+    wait_for('n2', lambda: sh(db2, 'packmaster ctl probe ready'))
+    for host in db1, db2:
+        check_strangers(site, host)
+
+    def admits_n2() -> bool:
+        return enters_peer_port(network_of(db2.init()), f'{db1.address}:3972', db2.path('/var/lib/packmaster/tls'))
+
+    sh(db1, 'packmaster ctl authority --copy-to n2')
+    assert admits_n2() and sh(db2, 'find /var/lib/packmaster -name ca.key')
     sh(db1, 'packmaster ctl member remove n2 --wait --force --reason test')
     wait_for('the end of n2', lambda: show(db2, 'ActiveState') == 'inactive')
     assert show(db2, 'NRestarts') == '0'
+    assert sh(db2, 'find /var/lib/packmaster -name ca.key') == '', 'n2 could issue itself a certificate'
+    wait_for('n1 to refuse n2', lambda: not admits_n2())
+    assert not reads(network_of(db2.init()), f'{db1.address}:2972')
+    wait_for('the receipt', lambda: 'ca_key_left' not in problems(json.loads(sh(db1, 'packmaster status --json'))))
     for host in db2, db3:
         sh(host, 'packmaster service --remove')
         assert fails(host, 'pgrep packmaster') and sh(host, "find /etc -name '10-packmaster.conf'") == ''
@@ -344,6 +406,8 @@ def main():
         site = Site(scene)
         step('install')
         install(site)
+        step('open_client_port')
+        open_client_port(site)
         # Not at db3: a stock client would wait for ever for a host that is lost.
         writers = site.writers(site.addresses[:2], 'w')
         for part in sandbox, unix_socket, reload_and_rotate, socket_activation, watchdogs_and_proxy, replace_host, upgrade:
@@ -351,7 +415,7 @@ def main():
             part(site)
             writers.wait_for_progress()
         writers.stop()
-        for part in power_cut, purge, join_without_package:
+        for part in power_cut, purge, join_without_package, remove_member:
             step(part.__name__)
             part(site)
         site.writers(site.addresses, 'later').check(site.addresses[0])

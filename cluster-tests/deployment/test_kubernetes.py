@@ -8,11 +8,13 @@ import re
 import subprocess
 import sys
 import tarfile
+import textwrap
 import time
 from datetime import datetime
 from pathlib import Path
 
 import guide
+from access import enters_peer_port, problems, reads
 from common import Scene, Writers, attempt, step, wait_for
 from durus.connection import Connection
 from durus.file_storage import FileStorage
@@ -41,8 +43,37 @@ def begin_from_a_file(cluster: Cluster) -> None:
     storage.close()
     cluster.follow('Begin from an existing Durus file')
     assert 'Ready' in cluster.follow('Connect an application')
-    for address in SIDECAR, f'{cluster.get("service packmaster")["spec"]["clusterIP"]}:2972':
-        assert client(cluster, 'print(root["state"])', address) == 'stock'
+    assert client(cluster, 'print(root["state"])') == 'stock'
+
+
+def check_who_gets_in(cluster: Cluster, stranger: list[str]) -> None:
+    """The network enforces no NetworkPolicy, so the nodes and the proxy must keep other pods out by themselves."""
+    step('who gets in')
+    assert reads(cluster.in_application(), SIDECAR), 'each user in the pod of the application is a client'
+    [application] = cluster.get('pods -l app.kubernetes.io/name=shop')['items']
+    for address in *cluster.pod_addresses(), *map(cluster.service, PODS), f'{application["status"]["podIP"]}:2972':
+        assert not reads(stranger, address), address
+    for address in cluster.pod_addresses(3972):
+        assert enters_peer_port(stranger, address, cluster.home / 'certs/admin-ctl')
+        assert not enters_peer_port(stranger, address)
+    assert 'client_port_open' not in problems(cluster.status())
+
+
+def connect_without_a_proxy(cluster: Cluster, stranger: list[str]) -> None:
+    heading = 'Connect without a proxy'
+    step(heading)
+    [application] = cluster.get('pods -l app.kubernetes.io/name=shop')['items']
+    lines = guide.listing('kubernetes.md', heading, 'toml').replace('10.244.8.0/24', application['status']['podIP'])
+    for name, line, replacement in [
+        ('packmaster.yaml', '    durus = "127.0.0.1:2972"\n', textwrap.indent(lines, '    ')),
+        ('kustomization.yaml', 'resources: [packmaster.yaml]\n', guide.listing('kubernetes.md', heading, 'yaml')),
+    ]:
+        file = cluster.home / name
+        file.write_text(file.read_text().replace(line, replacement))
+    cluster.update()
+    assert client(cluster, 'print(root["state"])', cluster.service('packmaster')) == 'stock'
+    assert not reads(stranger, cluster.service('packmaster'))
+    assert 'client_port_open' not in problems(cluster.status())
 
 
 def delete_the_master(cluster: Cluster) -> None:
@@ -164,7 +195,7 @@ def check_in_new_application(cluster: Cluster, stopped: Writers) -> None:
 def archive(cluster: Cluster) -> None:
     writers = cluster.writers('archived')
     create_secret, set_url, verify = commands('Set up the archive')
-    variables = guide.section('kubernetes.md', 'Set up the archive').split('```')[1].removeprefix('text\n')
+    variables = guide.listing('kubernetes.md', 'Set up the archive', 'text')
     endpoint = f'AWS_ENDPOINT=http://127.0.0.1:{S3_PORT}\nAWS_ALLOW_HTTP=true\n'
     (cluster.home / 'certs/s3.env').write_text(variables + endpoint)
     cluster.shell(create_secret)
@@ -192,6 +223,8 @@ def main() -> None:
         install(cluster)
         check_stable_addresses(cluster)
         begin_from_a_file(cluster)
+        stranger = cluster.start_stranger()
+        check_who_gets_in(cluster, stranger)
         writers = cluster.writers('w')
         for event in (delete_the_master, kill_the_master, bad_update, replace_a_volume, change_certificates, inspect):
             event(cluster)
@@ -201,6 +234,7 @@ def main() -> None:
         lose_two_volumes(cluster, writers)
         lose_all_volumes(cluster, writers)
         archive(cluster)
+        connect_without_a_proxy(cluster, stranger)
 
 
 main()
