@@ -59,7 +59,7 @@ pub(crate) fn reporting_disk(node: &NodeStatus) -> Option<&String> {
 pub(crate) fn receipt(home: &EnrolmentDirectory, disk: &str) -> Result<Vec<u8>> {
     let file = home.files().key;
     let key = std::fs::read(&file).map_err(|source| file_error(&file, source))?;
-    Ok(sha256(&[b"the CA key is deleted from ", disk.as_bytes(), &key].concat()).into())
+    Ok(sha256(&[b"the CA key is deleted from ", disk.as_bytes(), &key].concat()))
 }
 
 fn is_of_member(disk: &str, status: &Status) -> bool {
