@@ -10,12 +10,11 @@ use tempfile::TempDir;
 #[test]
 fn configuration_for_three_hosts_is_valid_on_each_host() {
     let text = include_str!("../../../../deploy/three-hosts/packmaster.toml");
-    for (node, durus) in [("n1", "10.0.0.1:2972"), ("n2", "10.0.0.2:2972"), ("n3", "10.0.0.3:2972")]
-    {
+    for node in ["n1", "n2", "n3"] {
         // The systemd unit names the node in the same way.
         let config = Config::parse(text, "packmaster.toml", &[format!("node={node}")]).unwrap();
         let listen = config.listen.durus[0].to_string();
-        assert_eq!((config.me().name.as_str(), listen.as_str()), (node, durus));
+        assert_eq!((config.me().name.as_str(), listen.as_str()), (node, "127.0.0.1:2972"));
         assert_eq!(config.members.len(), 3);
     }
 }

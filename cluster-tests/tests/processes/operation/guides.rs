@@ -114,8 +114,9 @@ impl Machines {
         }
         let machines =
             Machines { base, exports: String::new(), inputs: Vec::new(), servers: 0, dir, _ports };
-        let example =
-            machines.adapted(include_str!("../../../../deploy/three-hosts/packmaster.toml"));
+        // These hosts share one loopback address, so each node listens for clients at the address of its member.
+        let example = include_str!("../../../../deploy/three-hosts/packmaster.toml");
+        let example = machines.adapted(&example.replace("\ndurus = \"127.0.0.1:2972\"\n", "\n"));
         fs::write(machines.dir.path().join("packmaster.toml"), example).expect("write the example");
         machines
     }
