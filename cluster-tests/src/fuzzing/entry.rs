@@ -32,8 +32,7 @@ fn inviting() -> Inviting {
     create_ca_and_first_cert(&home, "shop", "n1").expect("make an authority");
     let (issuer, invite) =
         (Issuer::new(home), Invite { valid_s: VALID_S_MAX, ..Invite::default() });
-    let invited =
-        issuer.invite(&invite, "ann", "db1:3972", false, &status::status(&testing::view(1)));
+    let invited = issuer.invite(&invite, "ann", "db1:3972", &status::status(&testing::view(1)));
     Inviting {
         token: token::decode(&invited.expect("invite").token).expect("a token"),
         issuer,

@@ -91,6 +91,9 @@ pub struct Status {
     pub command_level: u32,
     /// The cluster's own CA; `null` unless `packmaster serve` has created the cluster.
     pub authority: Option<super::status::authority::AuthorityStatus>,
+    /// The database is private: hosts that join get a Unix socket for clients, and no port. Left out if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub private: bool,
     /// What would be left if all hosts were lost.
     pub backups: super::status::backups::Backups,
     /// The state that the pack in progress restores; `null` if no restore is in progress.

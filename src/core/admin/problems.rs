@@ -26,7 +26,6 @@ mod proxies;
 pub(super) mod space;
 
 pub use copies::DIRECTORY_COPIED_CODE;
-pub use exposure::PRIVATE_DATABASE_OPEN_CODE;
 pub use missing_commits::COMMITS_MISSING_CODE;
 use serde::{Deserialize, Serialize};
 
@@ -83,7 +82,7 @@ pub const PROBLEM_KINDS: &[ProblemKind] = &[
     problem_kind("ca_key_unusable", Warning, certificates::find_unusable_ca_keys),
     problem_kind("ca_key_left", Warning, certificates::find_ca_keys_left_behind),
     problem_kind("client_port_open", Warning, exposure::find_open_client_ports),
-    problem_kind(PRIVATE_DATABASE_OPEN_CODE, Warning, exposure::find_opened_private_database),
+    problem_kind("private_database_open", Warning, exposure::find_opened_private_database),
     problem_kind("peer_port_unchecked", Warning, exposure::find_unchecked_peer_ports),
     problem_kind("certificate_invalid", Warning, certificates::find_invalid_certificates),
     problem_kind("certificate_expiring", Warning, certificates::find_expiring_certificates),

@@ -91,6 +91,7 @@ pub(crate) fn status_with_configured_members(view: &ClusterView) -> Status {
         decisions: state.decision_count(),
         command_level: state.command_level(),
         authority: authority::authority_status(view),
+        private: authority::private_member(view).is_some(),
         backups: backups::backup_status(view),
         restoring: restore.and_then(|restore| Some(restore.source.as_ref()?.what.clone())),
         problems: Vec::new(),

@@ -65,7 +65,7 @@ pub struct EnrolmentMetadata {
     pub is_file_retired: bool,
     /// No option has named the port for clients, so `serve` keeps it without `--port`.
     pub has_chosen_port: bool,
-    /// The invitation was to a database that is served only on Unix sockets.
+    /// The database was private when this host joined it, or when this node later had only Unix sockets.
     pub has_joined_private: bool,
     /// An option of `join` has named the address for clients.
     pub has_asked_for_address: bool,

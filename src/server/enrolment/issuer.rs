@@ -238,7 +238,6 @@ impl Issuer {
         invite: &Invite,
         asked_by: &str,
         address: &str,
-        is_private: bool,
         status: &Status,
     ) -> Result<NewInvitation> {
         let (authority, bundle) = self.open_ca()?;
@@ -288,7 +287,7 @@ impl Issuer {
             name: invitation.name.clone(),
             secret: secret.into(),
             cluster_id: token::short_id(status.cluster_id.as_deref().unwrap_or_default()).into(),
-            is_private,
+            is_private: status.private,
         };
         Ok(NewInvitation {
             token: token::encode(&token),
@@ -477,6 +476,11 @@ impl Issuer {
         ledger.key_disks.record_holders(status);
         let Some(own) = status.own_node() else { return Ok(()) };
         if let Some(disk) = reporting_disk(own) {
+            // A rescue gives this very directory another disk id, and the cluster another id.
+            if ledger.own_disk != *disk && ledger.own_cluster != status.cluster_id {
+                ledger.key_disks.record_renamed(&ledger.own_disk, status);
+            }
+            ledger.own_cluster.clone_from(&status.cluster_id);
             ledger.key_disks.expect_receipt(disk, own, &receipt(&self.directory, disk)?);
             ledger.own_disk.clone_from(disk);
         }

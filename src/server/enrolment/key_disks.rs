@@ -142,6 +142,11 @@ impl KeyDisks {
         is_known
     }
 
+    /// Records that the disk with this id has got another one, under which it is listed anew.
+    pub fn record_renamed(&mut self, disk: &str, status: &Status) {
+        self.0.get_mut(disk).into_iter().for_each(|disk| disk.record_gone(status));
+    }
+
     pub fn has_key(&self, disk: &str) -> bool {
         self.0.get(disk).is_some_and(KeyDisk::has_key)
     }

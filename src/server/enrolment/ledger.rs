@@ -45,8 +45,9 @@ pub(crate) struct EnrolmentLedger {
     #[serde(rename = "removed")]
     pub removed_member_serials: BTreeSet<String>,
     pub key_disks: KeyDisks,
-    /// The id of this node's disk in `key_disks`. It is not shared.
+    /// The id of this node's disk in `key_disks`, and that of its cluster at the time. They are not shared.
     pub own_disk: String,
+    pub own_cluster: Option<String>,
     /// What this node has seen of the members, by their ids. It is not shared.
     members: BTreeMap<u64, MemberCertSerials>,
     /// The members that the last change of the CA by this node does not wait for. It is not shared.
@@ -207,6 +208,7 @@ impl EnrolmentLedger {
         let mut shared = self.clone();
         shared.members.clear();
         shared.own_disk.clear();
+        shared.own_cluster = None;
         shared.left_out_of_ca_change.clear();
         serde_json::to_vec(&shared).expect("texts are always representable")
     }

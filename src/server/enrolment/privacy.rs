@@ -26,6 +26,13 @@ pub fn private_socket(home: &EnrolmentDirectory) -> Result<String> {
     }
 }
 
+/// Whether these addresses get the `private_permissions`, unless the configuration has others.
+pub fn needs_private_permissions(home: &EnrolmentDirectory, addresses: &[String]) -> bool {
+    let is_private = home.metadata().is_ok_and(|note| note.has_joined_private);
+    let own = home.real_path().join(PRIVATE_SOCKET);
+    addresses.iter().any(|address| own == *address || is_private && address.starts_with('/'))
+}
+
 /// What to tell the user who has got the `private_socket`.
 pub fn private_socket_notice(socket: &str) -> String {
     format!(
@@ -39,7 +46,7 @@ fn is_tcp(address: &DurusAddress) -> bool {
 }
 
 /// Whether no client can write over TCP without a certificate.
-pub(crate) fn has_no_open_port(plain: &[DurusAddress], listeners: &[Listener]) -> bool {
+pub fn has_no_open_port(plain: &[DurusAddress], listeners: &[Listener]) -> bool {
     let is_open = |listener: &Listener| {
         is_tcp(&listener.address) && listener.is_anonymous() && !listener.access.read_only
     };

@@ -4,6 +4,7 @@ use std::io;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use packmaster_core::admin::render::shell::quoted;
 use packmaster_core::admin::status::authority::CA_DIRECTORY_NAME;
 use packmaster_proto::entry::Reply;
 use packmaster_proto::entry::node_request::Kind;
@@ -47,10 +48,7 @@ pub fn surrender_if_removed(home: &EnrolmentDirectory, patience: Duration) {
         && home.check_access().is_ok()
         && let Err(why) = surrender_ca_key(home, patience)
     {
-        errln!(
-            "packmaster: the cluster may still count this disk as one with the CA key: {why}. Each start tries \
-             again. See `packmaster status` on a member's host"
-        );
+        errln!("packmaster: {why}");
     }
 }
 
@@ -71,9 +69,13 @@ fn surrender_ca_key(home: &EnrolmentDirectory, patience: Duration) -> Result<()>
         };
         let ask = |address: &str| request_anonymous_renewal(home, &keys, address);
         if !ask_until(&members, until, ask, has_key, |reply| reply.is_removed) {
-            return refuse("no remaining voter has confirmed that it has the key");
+            return refuse(
+                "this node keeps the CA key, since no remaining voter has confirmed that it has one. Each start asks \
+                 again. See `packmaster status` on a member's host",
+            );
         }
         directories.iter().try_for_each(delete)?;
+        errln!("packmaster: this node has deleted its copy of the CA key");
     }
     let tls = anonymous_client_config(&keys).or_else(|error| refuse(error.to_string()))?;
     let request = Kind::CaKeyReceipt(receipt(home, &ledger.own_disk)?.into());
@@ -81,7 +83,11 @@ fn surrender_ca_key(home: &EnrolmentDirectory, patience: Duration) -> Result<()>
     if ask_until(&members, until, send, |_| true, |_| true) {
         return Ok(());
     }
-    refuse("the key is deleted, but no member has accepted the receipt for that")
+    refuse(format!(
+        "no member has taken note that the CA key is deleted. If the status of the cluster has the problem \
+         ca_key_left, run this on a member's host: packmaster ctl authority --destroyed {}",
+        quoted(&home.identity()?.name)
+    ))
 }
 
 /// Asks all members until a reply `is_wanted`, or all replies are final, or the time is up. Returns whether one was.
@@ -112,7 +118,7 @@ fn delete(directory: &PathBuf) -> Result<()> {
     let key = directory.join("ca.key");
     // Deleting a link would leave the key, and its target may be the copy of somebody else.
     if let Some(link) = [directory, &key].into_iter().find(|path| path.is_symlink()) {
-        return refuse(format!("{} is a link", link.display()));
+        return refuse(format!("this node cannot delete the CA key: {} is a link", link.display()));
     }
     // The key goes last, so that a repeated call finds what an interrupted one has left.
     let remove = || {

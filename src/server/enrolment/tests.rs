@@ -19,7 +19,7 @@ fn founded() -> (TempDir, EnrolmentDirectory, Issuer, Status) {
 
 fn invite(issuer: &Issuer, role: Role, status: &Status) -> (String, Token) {
     let invite = Invite { role: role.into(), valid_s: 60, ..Invite::default() };
-    let text = issuer.invite(&invite, "ann", "db1:3972", false, status).unwrap().token;
+    let text = issuer.invite(&invite, "ann", "db1:3972", status).unwrap().token;
     (text.clone(), token::decode(&text).unwrap())
 }
 

@@ -360,7 +360,7 @@ fn run_core(
     log_start_and_renew_certificate(&config, log)?;
     let host = check_host(&config, log)?;
     let exposure = exposure::of_client_ports(&config, &passed, &host);
-    let is_private = exposure.is_private;
+    let has_only_sockets = exposure.has_only_sockets;
     let process = &control::Process { exposure: Some(exposure.into()), ..process.clone() };
     let (guard, certificate) = load_transport_security(&config.tls)?;
     let starting = StartupServer::start(&config, &guard, log)?;
@@ -385,7 +385,7 @@ fn run_core(
     let inlet = CoreInputChannel::new()?;
     let to_core = &inlet.to_core;
     let salvage = SalvageHandler::new(prepared.disk.clone(), me.disk_uuid, to_core.clone());
-    let enrolment = EnrolmentService::new_if_enrolled(&config, &guard, is_private, log)?;
+    let enrolment = EnrolmentService::new_if_enrolled(&config, &guard, has_only_sockets, log)?;
     let handlers = AdminHandlers { enrolment, salvage: salvage.clone(), telemetry };
     let (pages, _stop_handlers) = handlers.into_start_callback(&config, &prepared, to_core, log);
     let home = EnrolmentDirectory::from_node_config(&config);

@@ -33,8 +33,7 @@ pub(super) fn of_client_ports(
     let plain = if passed.is_empty() { &listen.durus[..] } else { &[] };
     let home = EnrolmentDirectory::from_node_config(config);
     Exposure {
-        is_private: home.as_ref().is_some_and(privacy::passes_privacy_on)
-            && passed_ports.is_empty()
+        has_only_sockets: passed_ports.is_empty()
             && privacy::has_no_open_port(plain, &config.listeners),
         has_default_port: home
             .is_some_and(|home| privacy::has_default_port(&home, plain, &listen.allow)),

@@ -100,7 +100,7 @@ fn write_configuration(
     table.insert("tls".into(), tls);
     if let Value::Table(ports) = table.entry("listen").or_insert_with(|| Table::new().into()) {
         ports.extend(http.map(|http| ("http".to_owned(), http.into())));
-        if note.has_joined_private && listen.iter().any(|address| address.starts_with('/')) {
+        if privacy::needs_private_permissions(home, &listen) {
             let private = Value::try_from(privacy::private_permissions());
             ports.entry("unix").or_insert(private.or_else(|why| refuse(why.to_string()))?);
         }

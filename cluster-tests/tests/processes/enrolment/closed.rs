@@ -115,7 +115,7 @@ fn a_removed_node_keeps_the_only_key_until_the_ca_is_replaced() {
     hosts.wait_until(1, "a master", |status| {
         status.nodes.iter().filter(|it| it.in_step).count() == 2
     });
-    assert!(hosts.type_in(1, REMOVE).contains("n1 has not confirmed"));
+    assert!(hosts.type_in(1, REMOVE).contains("A disk of n1 may still have the CA key"));
     let mut returned = hosts.start(0, "packmaster serve --file site.durus");
     returned.wait_ended();
     assert!(returned.text().contains("no remaining voter has confirmed"), "{}", returned.text());
@@ -135,7 +135,8 @@ fn a_replaced_disk_with_the_key_is_a_problem_until_it_is_declared_destroyed() {
     hosts.type_in(1, "rm -r site-n2.packmaster");
     let join = hosts.type_in(0, "packmaster invite --name n2");
     let _second = hosts.start(1, &join);
-    hosts.type_in(0, "packmaster ctl member replace n2 --wait --timeout 60s");
+    let printed = hosts.type_in(0, "packmaster ctl member replace n2 --wait --timeout 60s");
+    assert!(printed.contains("The old disk has a copy of the CA key"), "{printed}");
     let advice = wait_for_problem(&hosts, 2, "ca_key_left").advice;
     hosts.refuses(2, "packmaster ctl authority --destroyed n9", "no former disk");
     let declare = after(&advice, "instead: ").replace('`', "");
@@ -176,6 +177,40 @@ fn hosts_that_join_a_private_database_get_private_sockets() {
     hosts.type_in(2, &set("2972", "1"));
     hosts.wait_healthy(0, 3);
     wait_for_check(&hosts, 0);
+
+    // A node that has asked for its port invites to a private database all the same.
+    hosts.type_in(0, "packmaster ctl authority --copy-to n3");
+    let join = format!("{} --data other", hosts.type_in(2, "packmaster invite --proxy"));
+    hosts.start(APP, &join).wait_for_text("The database is private");
+}
+
+#[test]
+fn serve_opens_a_private_database_only_if_it_is_given_a_port() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    start(&mut hosts, 0, PRIVATE).stop();
+    let refusal =
+        hosts.refuses(0, "packmaster serve --file site.durus", "would open it to every user");
+    let as_before =
+        start(&mut hosts, 0, after(&refusal, "as before: ").split(". To").next().unwrap());
+    assert_eq!(hosts.type_in(0, &count_at("site.sock")), "1");
+    assert!(!is_port_open(&hosts, 0, "127.0.0.1", 2972));
+    as_before.stop();
+    let _open = start(&mut hosts, 0, "packmaster serve --file site.durus --port 2972");
+    hosts.type_in(0, &set("2972", "1"));
+}
+
+#[test]
+fn a_rescue_lists_the_keys_of_the_lost_disks_only() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let [first, second, third] = hosts.three_nodes_with_shipped_timing();
+    hosts.type_in(0, &format!("{}; packmaster ctl authority --copy-to n2", set("2972", "1")));
+    drop((second, third));
+    first.stop();
+    hosts.type_in(0, "packmaster ctl rescue apply site.packmaster --accept-loss unknown");
+    let _first = hosts.start(0, "packmaster join");
+    hosts.wait_until(0, "only the disk of n2", |status| {
+        status.authority.as_ref().is_some_and(|authority| authority.former_holders == ["n2"])
+    });
 }
 
 #[test]
@@ -211,6 +246,15 @@ fn default_ports_beside_a_private_node_are_a_problem_until_they_are_closed_or_na
             && !is_port_open(&hosts, APP, "127.0.0.1", 2972)
     );
     assert_eq!(hosts.type_in(2, &get("2972")), "1");
+    for host in [1, APP] {
+        assert_eq!(hosts.type_in(host, "stat -c %a */durus.sock"), "700");
+    }
+
+    // The database stays private without its first node.
+    let inherited = "grep '\"has_joined_private\": true' */tls/enrolment.json";
+    wait::until_ok("n2 to note that", || hosts.attempt(1, inherited));
+    hosts.type_in(1, REMOVE);
+    hosts.wait_until(2, "a private database", |status| status.nodes.len() == 2 && status.private);
 }
 
 #[test]

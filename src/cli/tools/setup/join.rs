@@ -275,7 +275,7 @@ fn set_up_and_start_node(
         home.path().display()
     );
     let mut raw = with_listen_addresses(raw, args, &taken)?;
-    set_client_addresses(&mut raw, listen, home.metadata()?.has_joined_private);
+    set_client_addresses(&mut raw, listen, home);
     if is_new {
         ensure_peer_port_is_free(&raw)?;
     }
@@ -382,10 +382,10 @@ fn with_listen_addresses(mut raw: RawConfig, args: &Args, taken: &[u16]) -> Resu
 }
 
 /// Replaces the node's addresses for clients, unless the list is empty. Its other ports stay.
-fn set_client_addresses(raw: &mut RawConfig, addresses: Vec<String>, is_private: bool) {
+fn set_client_addresses(raw: &mut RawConfig, addresses: Vec<String>, home: &EnrolmentDirectory) {
     let Some(first) = addresses.first() else { return };
     raw.member.iter_mut().for_each(|member| member.durus.clone_from(first));
-    if is_private && addresses.iter().any(|address| address.starts_with('/')) {
+    if privacy::needs_private_permissions(home, &addresses) {
         raw.listen.unix.get_or_insert_with(privacy::private_permissions);
     }
     raw.listen.durus = Some(OneOrMore(addresses));

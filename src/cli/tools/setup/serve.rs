@@ -18,7 +18,7 @@ use packmaster_server::enrolment::database_mark::{DatabaseMark, has_data};
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::enrolment::kind::{DirectoryKind, End};
 use packmaster_server::enrolment::original::{self, ImportedFileStamp};
-use packmaster_server::enrolment::{address, issuer};
+use packmaster_server::enrolment::{address, issuer, privacy};
 use packmaster_server::node::admin::archiver::TAKEOVER_MARKER_FILE;
 use packmaster_server::node::datadir::prepare::check_import;
 use packmaster_server::node::init::import_database_file;
@@ -178,6 +178,9 @@ fn set_up_and_start_node(mut args: Args, file: &Path) -> Result<()> {
         check_may_create_database(&args, file, &home)?;
     }
     if !args.has_port_option {
+        if args.single.host == address::LOOPBACK {
+            saved.iter().try_for_each(|saved| refuse_to_open_private_database(saved, &home))?;
+        }
         args.single.port = port_without_option(&home, creates && saved.is_none())?;
     }
     let is_restore = args.restore.archive_location().is_some();
@@ -210,6 +213,19 @@ fn config_of_options(args: &Args) -> Result<RawConfig> {
     given.cluster = given.cluster.trim_start_matches(['.', '-']).to_owned();
     given.import = given.import.as_deref().map(original::resolve);
     Ok(given)
+}
+
+/// Refuses to give the default port to a node that has had only Unix sockets.
+fn refuse_to_open_private_database(saved: &RawConfig, home: &EnrolmentDirectory) -> Result<()> {
+    let addresses = saved.clone().check().map_or_default(|config| config.listen.durus);
+    match addresses.first().filter(|_| privacy::has_no_open_port(&addresses, &[])) {
+        None => Ok(()),
+        Some(socket) => bail!(
+            "this database is served only at the socket {socket}, and this command would open it to every user of the \
+             host. To start it as before: packmaster join --data {}. To open it, add --port {DURUS_PORT}",
+            quoted_path(home.path())
+        ),
+    }
 }
 
 /// None for the default port. A port in use that no other database has is an error, since the stock server may run.

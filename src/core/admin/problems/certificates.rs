@@ -62,8 +62,8 @@ pub(super) fn find_ca_keys_left_behind(facts: &Facts<'_>) -> Vec<Finding> {
             "The former disk of {name} may still have the CA key, with which anybody can enter the cluster."
         );
         let why = format!(
-            "makes that key useless. If the disk is destroyed, or you have deleted the key, run this instead: \
-             `packmaster ctl authority --destroyed {}`",
+            "makes that key useless. A removed node also deletes its key when you start it once. If the disk is \
+             destroyed, or you have deleted the key, run this instead: `packmaster ctl authority --destroyed {}`",
             quoted(name)
         );
         let advice = if authority.changing {

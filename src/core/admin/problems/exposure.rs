@@ -4,13 +4,11 @@ use packmaster_proto::control::Exposure;
 
 use super::{Facts, Finding};
 use crate::admin::advice::NodeLocation;
+use crate::admin::status::authority::private_member;
 use crate::admin::status::proxies::newest_reports;
 use crate::datadir::files::{CHECKS_USERS, PRIVATE_SOCKET};
 use crate::next_step::{quoted, run};
 use crate::types::NodeId;
-
-/// The code of the problem that a host has opened a private database to all its users.
-pub const PRIVATE_DATABASE_OPEN_CODE: &str = "private_database_open";
 
 /// Each member with what it has last reported. A member that is down opens the same ports when it starts.
 fn exposures(facts: &Facts<'_>) -> Vec<(NodeLocation, Exposure)> {
@@ -62,10 +60,8 @@ pub(super) fn find_unchecked_peer_ports(facts: &Facts<'_>) -> Vec<Finding> {
 }
 
 pub(super) fn find_opened_private_database(facts: &Facts<'_>) -> Vec<Finding> {
+    let Some(private) = private_member(facts.view) else { return Vec::new() };
     let exposures = exposures(facts);
-    let Some((private, _)) = exposures.iter().find(|(_, exposure)| exposure.is_private) else {
-        return Vec::new();
-    };
     let text = |name: &str| {
         format!(
             "{} serves the database only on a Unix socket, but {name} opens it to every user of its host.",

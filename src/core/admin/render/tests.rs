@@ -40,6 +40,7 @@ fn three() -> Status {
         restoring: None,
         problems: Vec::new(),
         authority: None,
+        private: false,
         version: 1,
         cluster: "shop".into(),
         verdict: Verdict::Healthy,

@@ -12,6 +12,7 @@ use super::to_hex;
 use crate::admin::model::{NodeStatus, Status};
 use crate::admin::render::shell::printable;
 use crate::admin::view::ClusterView;
+use crate::control::Member;
 use crate::types::NodeId;
 
 /// The name of the CA's directory, in a data directory.
@@ -80,6 +81,15 @@ fn former_holders(view: &ClusterView) -> Vec<String> {
     let disks = own.into_iter().flat_map(|report| &report.key_disks);
     let former = disks.filter(|disk| present.iter().all(|uuid| to_hex(uuid) != disk.disk_id));
     Vec::from_iter(BTreeSet::from_iter(former.map(|disk| printable(&disk.name))))
+}
+
+/// A member that makes the database private, as it has last reported.
+pub(in crate::admin) fn private_member(view: &ClusterView) -> Option<&Member> {
+    view.state.members().find(|member| {
+        let process = view.beat(member.id).and_then(|beat| beat.report().process.as_ref());
+        process.and_then(|it| it.exposure.as_ref()).is_some_and(|it| it.has_only_sockets)
+            && report(view, member.id).is_some_and(|report| report.passes_privacy_on)
+    })
 }
 
 /// The clocks that the answering node has read from members with which it has no connection.

@@ -79,7 +79,7 @@ pub fn leave_addresses_of(
     let mut option = format!("--port {port}");
     if privacy::has_no_open_port(&present, &[]) {
         let socket = privacy::private_socket(home)?;
-        option += &format!(" --address {}", quoted(&socket));
+        option += &format!(" --address {} --umask 077", quoted(&socket));
         raw.member[0].durus = socket;
         raw.listen.unix = Some(privacy::private_permissions());
     }

@@ -60,7 +60,7 @@ pub(crate) struct EnrolmentService {
     /// The node's peer port is on loopback, and also accepts the users of its host without TLS.
     is_loopback_only: AtomicBool,
     /// As in the node's `Exposure`.
-    serves_privately: bool,
+    has_only_sockets: bool,
     /// Wakes the background work when the ledger has news for the status.
     ledger_news: Notify,
     configured_client_address: String,
@@ -90,7 +90,7 @@ impl EnrolmentService {
     pub(in crate::node) fn new_if_enrolled(
         config: &Config,
         guard: &TransportSecurity,
-        serves_privately: bool,
+        has_only_sockets: bool,
         log: &Logger,
     ) -> Result<Option<Arc<EnrolmentService>>> {
         let Some(home) = EnrolmentDirectory::from_node_config(config) else { return Ok(None) };
@@ -104,7 +104,7 @@ impl EnrolmentService {
             issuer: Mutex::new(Issuer::new(home.clone())),
             is_loopback_only: AtomicBool::new(home.metadata()?.is_private && is_on_loopback),
             directory: home,
-            serves_privately,
+            has_only_sockets,
             ledger_news: Notify::new(),
             configured_client_address: config.me().durus.clone(),
             configured_peer_address: config.me().peer.clone(),

@@ -257,6 +257,8 @@ async fn authenticate_and_dispatch(
     frame::send(frames.stream(), &answer).await.map_err(FrameError::Io)?;
     let address = from.ip().to_canonical();
     let certified = identity.map(|identity| Principal::Certificate(identity, address));
+    // The status of a cluster that is configured by hand names a proxy without a certificate by its address.
+    let user = user.filter(|_| !hello.proxy || port.gateway.enrolment().is_some());
     let principal = user.or(certified).unwrap_or(Principal::Address(address));
     if let Ok(PeerKind::Admin) = admitted {
         tune_for_tool(frames.stream().tcp_stream()).map_err(FrameError::Io)?;

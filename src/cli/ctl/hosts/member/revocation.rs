@@ -62,7 +62,11 @@ pub(super) fn revoke_old_disk_cert(
 ) -> Option<String> {
     let node = before.node(member)?;
     if let Some(authority) = &before.authority {
-        return Some(old_disk_text_for_built_in_ca(&node.name, before, authority));
+        let now = client.status().ok().and_then(|status| status.authority).unwrap_or_default();
+        let has_left_key = [&authority.holders, &now.former_holders]
+            .iter()
+            .any(|names| names.contains(&node.name));
+        return Some(old_disk_text_for_built_in_ca(&node.name, before, authority, has_left_key));
     }
     before.nodes.iter().find_map(|node| node.certificate.as_ref())?;
     let Some(old) = node.certificate.as_ref().and_then(|old| old.serial.as_ref()) else {
@@ -132,6 +136,7 @@ fn old_disk_text_for_built_in_ca(
     member: &str,
     before: &Status,
     authority: &AuthorityStatus,
+    has_left_key: bool,
 ) -> String {
     let has_key = running_holders(before).any(|node| node.name != member);
     let when = if has_key { "automatically" } else { "when a member with the CA key runs" };
@@ -144,7 +149,7 @@ fn old_disk_text_for_built_in_ca(
                  disk of {member}. If you cannot, see \"The CA key is lost\" in guides/security.md."
             );
         }
-        holders if holders.iter().any(|name| name == member) => {
+        _ if has_left_key => {
             text +=
                 &format!("\nThe old disk has a copy of the CA key. {}", key_left_advice(member));
         }
@@ -194,7 +199,10 @@ pub(super) fn ca_key_outcome(
         }
         std::thread::sleep(POLL_INTERVAL);
     }
-    Some(format!("{name} has not confirmed that its CA key is deleted. {}", key_left_advice(name)))
+    Some(format!(
+        "A disk of {name} may still have the CA key. A removed node deletes it at its next start. {}",
+        key_left_advice(name)
+    ))
 }
 
 fn key_left_advice(member: &str) -> String {

@@ -128,7 +128,9 @@ const BESIDE_THE_VERDICT: &[(&str, Damage)] = &[
     ("client_port_open", |view| exposure(view, 2).open_to_all_pods = "0.0.0.0:2972".into()),
     ("peer_port_unchecked", |view| exposure(view, 2).unchecked_peer_port = "[::1]:3972".into()),
     ("private_database_open", |view| {
-        exposure(view, 1).is_private = true;
+        enrol(view, &[1, 2]);
+        report(view, 1).enrolment.as_mut().unwrap().passes_privacy_on = true;
+        exposure(view, 1).has_only_sockets = true;
         exposure(view, 2).has_default_port = true;
     }),
     ("certificate_expiring", |view| {

@@ -24,7 +24,7 @@ use crate::enrolment::ledger::EnrolmentLedger;
 use crate::enrolment::original::Original;
 use crate::enrolment::records::Records;
 use crate::enrolment::renewal::{self, CERT_REFRESH_INTERVAL, FailureChangeLogger};
-use crate::enrolment::{ENVIRONMENT_FILE, EnrolmentError, Result, copy};
+use crate::enrolment::{ENVIRONMENT_FILE, EnrolmentError, Result, copy, privacy};
 use crate::node::admin::admin_gateway::AdminGateway;
 use crate::outln;
 use crate::runtime::reactor::InputSender;
@@ -180,6 +180,7 @@ fn build_enrolment_report(this: &EnrolmentService) -> Result<EnrolmentReport> {
         authority: HEXLOWER.encode(&bundle.newest().fingerprint),
         since_s: u64::try_from(bundle.newest().since).unwrap_or(0),
         has_key,
+        passes_privacy_on: privacy::passes_privacy_on(&this.directory),
         key_disks: ledger.key_disks.report(is_trusted),
         key_is_damaged: key_error.is_some() && !issuer.is_ca_key_inaccessible(),
         key_error: key_error.unwrap_or_default(),
@@ -229,7 +230,16 @@ fn maintain_cert_and_config(
     if !is_member {
         return reachable;
     }
-    reachable.and(refresh_from_ca_holders(this, status)).and(save_members_to_config(this, status))
+    let refreshed = reachable.and(refresh_from_ca_holders(this, status));
+    refreshed.and(save_members_to_config(this, status)).and(inherit_privacy(this, status))
+}
+
+/// A node that has got its socket later keeps the database private too, when the first node is gone.
+fn inherit_privacy(this: &EnrolmentService, status: &Status) -> Result<()> {
+    if !status.private || !this.has_only_sockets || privacy::passes_privacy_on(&this.directory) {
+        return Ok(());
+    }
+    this.directory.change_note(|note| note.has_joined_private = true)
 }
 
 /// Gets a new certificate or announces a new address if that is needed. Stops this node if it was removed.

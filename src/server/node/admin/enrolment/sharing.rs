@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use packmaster_core::admin::model::{NodeStatus, Status};
-use packmaster_core::admin::problems::PRIVATE_DATABASE_OPEN_CODE;
 use packmaster_core::admin::render::shell::quoted;
 use packmaster_proto::entry::node_request::Kind;
 use packmaster_proto::entry::{Invite, Reply};
@@ -71,11 +70,8 @@ pub(super) fn invite_with_unique_name(
     asked_by: &str,
     status: &Status,
 ) -> Result<NewInvitation> {
-    let is_private = this.serves_privately
-        || status.problems.iter().any(|problem| problem.code == PRIVATE_DATABASE_OPEN_CODE);
     let write = |invite: &Invite| {
-        let address = this.own_peer_address(status);
-        lock(&this.issuer).invite(invite, asked_by, &address, is_private, status)
+        lock(&this.issuer).invite(invite, asked_by, &this.own_peer_address(status), status)
     };
     let is_chosen_here = wanted.name.is_empty();
     for _ in 0..NAME_CHOICE_ATTEMPTS {
