@@ -235,8 +235,8 @@ enum AccessError {
     NoUser,
 }
 
-/// The user behind a connection without TLS to the loopback peer port of a node that has invited nobody yet. `ends` are
-/// the client's address and this node's.
+/// The user behind a connection without TLS to the peer port on loopback. `ends` are the client's address and this
+/// node's.
 pub(super) async fn authenticate_loopback_user(
     hello: &Hello,
     ends: (std::net::SocketAddr, std::net::SocketAddr),

@@ -1,14 +1,76 @@
-//! Finds the user of this host who has opened a TCP connection to this process, in the kernel's tables of sockets.
+//! Finds the user of this host who has opened a TCP connection to this process.
 
+use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Mutex;
+
+use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink};
 
 use crate::procfs;
+use crate::system::lock;
 
 /// How often each table is read. The kernel may skip a row of a table that changes while it is read.
 const TABLE_READ_ATTEMPTS: usize = 3;
 
+/// From sock_diag(7): the type of both messages, and the lengths of the request and of the answer's fixed part.
+const SOCK_DIAG_BY_FAMILY: u16 = 20;
+const REQUEST_BYTES: u32 = 72;
+const ANSWER_BYTES: usize = 88;
+
 /// The uid of the socket at `client` that is connected to `server`. None if no process has that socket. Blocking.
 pub(super) fn uid_of_tcp_client(client: SocketAddr, server: SocketAddr) -> Option<u32> {
+    // Reading the tables takes longer with each socket of the host, so callers that time out and return would multiply
+    // the threads that do it. It is only for a sandbox without netlink, or a kernel without `tcp_diag`.
+    static TURN: Mutex<()> = Mutex::new(());
+    ask_kernel(client, server).unwrap_or_else(|_| {
+        let _turn = lock(&TURN);
+        search_tables(client, server)
+    })
+}
+
+/// Looks the one socket up through netlink, in constant time.
+fn ask_kernel(client: SocketAddr, server: SocketAddr) -> io::Result<Option<u32>> {
+    let padded = |address: SocketAddr| match address.ip().to_canonical() {
+        IpAddr::V4(ip) => (u128::from(ip.to_bits()) << 96).to_be_bytes(),
+        IpAddr::V6(ip) => ip.octets(),
+    };
+    let is_v4 = client.ip().to_canonical().is_ipv4();
+    let family = if is_v4 { AddressFamily::INET } else { AddressFamily::INET6 };
+    let ports = [client.port().to_be_bytes(), server.port().to_be_bytes()].concat();
+    let (request_flag, tcp, all_states, any_interface, no_cookie) =
+        (1_u16, 6, [0xff; 4], [0; 4], [0xff; 8]);
+    let request = [
+        &REQUEST_BYTES.to_ne_bytes()[..],
+        &SOCK_DIAG_BY_FAMILY.to_ne_bytes(),
+        &request_flag.to_ne_bytes(),
+        &[0; 8],
+        &[family.as_raw() as u8, tcp, 0, 0],
+        &all_states,
+        &ports,
+        &padded(client),
+        &padded(server),
+        &any_interface,
+        &no_cookie,
+    ];
+    let socket = rustix::net::socket_with(
+        AddressFamily::NETLINK,
+        SocketType::DGRAM,
+        SocketFlags::CLOEXEC,
+        Some(netlink::SOCK_DIAG),
+    )?;
+    rustix::net::send(&socket, &request.concat(), SendFlags::empty())?;
+    let mut answer = [0; ANSWER_BYTES];
+    let (len, _) = rustix::net::recv(&socket, &mut answer, RecvFlags::DONTWAIT)?;
+    if len < ANSWER_BYTES || answer[4..6] != SOCK_DIAG_BY_FAMILY.to_ne_bytes() {
+        return Err(io::ErrorKind::NotFound.into());
+    }
+    let [.., uid, inode] = answer.as_chunks().0 else { return Ok(None) };
+    // In place of a connection that is gone, the kernel may name a listener on the client's port. A socket that its
+    // process has closed has no inode, and is listed as root's.
+    Ok((answer[20..24] == ports && *inode != [0; 4]).then(|| u32::from_ne_bytes(*uid)))
+}
+
+fn search_tables(client: SocketAddr, server: SocketAddr) -> Option<u32> {
     let mut tables = (0..TABLE_READ_ATTEMPTS).flat_map(|_| procfs::tcp_socket_tables());
     tables.find_map(|table| find_uid_in_table(&table, client, server))
 }
@@ -55,11 +117,16 @@ mod tests {
             [TcpStream::connect(server).unwrap()].into_iter().chain(TcpStream::connect(mapped))
         {
             let (_accepted, client) = listener.accept().unwrap();
+            let own = Some(rustix::process::geteuid().as_raw());
             assert_eq!(
-                uid_of_tcp_client(client, server),
-                Some(rustix::process::geteuid().as_raw())
+                [uid_of_tcp_client(client, server), search_tables(client, server)],
+                [own; 2]
             );
+            // A process that another test is starting may hold a copy of the socket until its exec.
             drop(stream);
+            while uid_of_tcp_client(client, server).is_some() {
+                std::thread::yield_now();
+            }
         }
     }
 
