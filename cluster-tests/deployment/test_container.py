@@ -175,9 +175,12 @@ def groups_by_name(scene, tag):
         listen.unix = { group = "www-data", umask = "0007" }
         ctl.viewers = ["nogroup"]
     ''')
-    node = image.start(scene, 'single', '--network=none', '--cap-drop=ALL', '--group-add=33', '--health-interval=1s',
-                       f'--volume={scene.home}/group:/etc/group:ro',
-                       f'--volume={scene.home}/single.toml:/etc/packmaster/packmaster.toml:ro', tag)
+    options = ['--network=none', '--cap-drop=ALL', '--group-add=33', f'--volume={tag}-single:/var/lib/packmaster',
+               f'--volume={scene.home}/group:/etc/group:ro',
+               f'--volume={scene.home}/single.toml:/etc/packmaster/packmaster.toml:ro']
+    scene.callback(attempt, 'docker', 'volume', 'rm', f'{tag}-single')
+    run('docker', 'run', '--rm', *options, tag, 'cluster', 'init', '--config', '/etc/packmaster/packmaster.toml')
+    node = image.start(scene, 'single', '--health-interval=1s', *options, tag)
     wait_for("the image's own health check", lambda: image.inspect(node)['State']['Health']['Status'] == 'healthy')
     socket = f'/proc/{image.inspect(node)["State"]["Pid"]}/root/run/packmaster/durus.sock'
     assert os.stat(socket).st_gid == 33
