@@ -9,7 +9,7 @@ from pathlib import Path
 
 import guide
 import image
-from access import enters_peer_port, network_of, problems, reads
+from access import enters_peer_port, is_revoked, network_of, problems, reads
 from common import BINARY, DEPLOY, Scene, attempt, need, run, shell, step, wait_for
 
 NAMES = ['n1', 'n2', 'n3']
@@ -87,7 +87,7 @@ def check_removed_member_is_out(removed: str, remaining: str) -> None:
     [volume] = [Path(it['Source']) for it in image.inspect(removed)['Mounts'] if it['Type'] == 'volume']
 
     def admits_n2() -> bool:
-        return enters_peer_port([], f'{image.address(remaining)}:3972', volume / 'tls')
+        return not is_revoked([], f'{image.address(remaining)}:3972', volume / 'tls')
 
     packmaster = ['docker', 'exec', remaining, 'packmaster']
     assert admits_n2() and list(volume.rglob('ca.key'))

@@ -15,7 +15,7 @@ import textwrap
 import time
 
 import guide
-from access import enters_peer_port, network_of, problems, reads
+from access import enters_peer_port, is_revoked, network_of, problems, reads
 from common import BINARY, DEPLOY, Scene, attempt, need, run, step, wait_for
 from hosts import Host, Lan, Process
 
@@ -348,7 +348,7 @@ def remove_member(site: Site) -> None:
     """In a cluster that is configured by hand, a removed member is out once the nodes have the revocation list."""
     def admits_n4(host: Host) -> bool:
         certificate = site.app.path('/etc/packmaster/tls')
-        return enters_peer_port(network_of(site.app.init()), f'{host.address}:3972', certificate)
+        return not is_revoked(network_of(site.app.init()), f'{host.address}:3972', certificate)
 
     assert all(map(admits_n4, site.nodes))
     site.admin('packmaster ctl member remove n4 --wait')
@@ -383,7 +383,7 @@ def with_tokens(site):
         check_strangers(site, host)
 
     def admits_n2() -> bool:
-        return enters_peer_port(network_of(db2.init()), f'{db1.address}:3972', db2.path('/var/lib/packmaster/tls'))
+        return not is_revoked(network_of(db2.init()), f'{db1.address}:3972', db2.path('/var/lib/packmaster/tls'))
 
     sh(db1, 'packmaster ctl authority --copy-to n2')
     assert admits_n2() and sh(db2, 'find /var/lib/packmaster -name ca.key')
