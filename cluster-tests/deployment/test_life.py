@@ -10,6 +10,7 @@ import re
 import sys
 import textwrap
 
+from access import problems
 from common import BINARY, DEPLOY, ROOT, Scene, attempt, need, run, step, wait_for
 from hosts import Lan
 from previous import previous_release
@@ -187,7 +188,12 @@ def move(life):
 def first_host_is_lost(life):
     life.db1.lose()
     wait_for('another master', lambda: life.status(life.db2)['master'] in ('n2', 'n3'))
-    assert 'can still issue certificates' in life.sh(life.db2, 'packmaster ctl member remove n1 --wait')
+    said = life.sh(life.db2, 'packmaster ctl member remove n1 --wait')
+    destroyed = 'packmaster ctl authority --destroyed n1'
+    assert destroyed in said, said
+    wait_for('the warning', lambda: 'ca_key_left' in problems(life.status(life.db2)))
+    life.sh(life.db2, destroyed)
+    wait_for('the end of the warning', lambda: 'ca_key_left' not in problems(life.status(life.db2)))
     life.wait_healthy(life.db2, 2)
 
 
