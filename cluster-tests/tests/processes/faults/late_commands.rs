@@ -7,8 +7,8 @@ use cluster_tests::client::{Client, Committed, Loaded, record};
 use cluster_tests::cluster::{Builder, Cluster};
 
 const ROOT: u64 = 0;
-/// The user who types the late request. The test recognizes the request by this name.
-const LATE_USER: &str = "latecomer";
+/// A part of the name of the user who asks. Only a request that the master passes on has that on its line.
+const ASKER: &[u8] = b" (uid ";
 
 /// Starts a cluster whose master does not lead Raft. Returns it with the master and the Raft leader.
 fn apart() -> (Cluster, usize, usize) {
@@ -94,12 +94,11 @@ fn a_late_cancel_does_not_cancel_the_next_pack() {
     cluster.wait_logged(master, "decision: pack start", 1);
     let late = scope(|scope| {
         let node = cluster.nodes[master].peer;
-        let line =
-            format!("USER={LATE_USER} packmaster ctl pack --cancel --timeout=1m --node {node}");
+        let line = format!("packmaster ctl pack --cancel --timeout=1m --node {node}");
         let cluster = &cluster;
         let late = scope.spawn(move || cluster.type_line(&line));
         cluster.wait_for("the cancel to be on the line", |cluster| {
-            cluster.lines().holds(master, leader, LATE_USER.as_bytes()).then_some(())
+            cluster.lines().holds(master, leader, ASKER).then_some(())
         });
         cluster.ctl_on(leader, &["pack", "--cancel"]).done();
         cluster.ctl_on(leader, &["pack"]).done();
