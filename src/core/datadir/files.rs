@@ -7,6 +7,7 @@
 use self::InCopy::{Dropped, Kept};
 use self::InRescue::{SetAside, Stays, StaysWithItsDataFile};
 use super::{founders, identity};
+use crate::admin::status::authority::{CHECKS_USERS, PRIVATE_SOCKET};
 use crate::shelf::INDEX;
 use crate::storage::task::{
     AMNESIAC, CONFIRMED, CURRENT, FIRST, FORKED, RECOVERING, REJOINING, generation_of,
@@ -29,12 +30,6 @@ enum InRescue {
     /// It is moved to `orphans/`.
     SetAside,
 }
-
-/// While this file exists, a node without TLS checks the users at its peer port. Releases before 0.10.0 do not
-/// create it.
-pub const CHECKS_USERS: &str = "checks-users";
-/// The socket for the clients of a node or proxy that has joined a private database.
-pub const PRIVATE_SOCKET: &str = "durus.sock";
 
 /// A name may have one `*`. The first row that fits counts.
 const FILES: &[(&str, InCopy, InRescue)] = &[

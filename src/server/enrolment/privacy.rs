@@ -2,7 +2,7 @@
 
 use std::os::unix::net::SocketAddr;
 
-use packmaster_core::datadir::files::PRIVATE_SOCKET;
+use packmaster_core::admin::status::authority::PRIVATE_SOCKET;
 
 use super::home::EnrolmentDirectory;
 use super::{Result, refuse};

@@ -1,6 +1,6 @@
 //! Finds the ports of a node that admit more than its user has chosen, for the status.
 
-use packmaster_core::datadir::files::CHECKS_USERS;
+use packmaster_core::admin::status::authority::CHECKS_USERS;
 use packmaster_proto::control::Exposure;
 
 use crate::config::{Config, CtlSocketConfig, DurusAddress, HostSystemFiles, Tls, host_and_port};

@@ -4,9 +4,8 @@ use packmaster_proto::control::Exposure;
 
 use super::{Facts, Finding};
 use crate::admin::advice::NodeLocation;
-use crate::admin::status::authority::private_member;
+use crate::admin::status::authority::{CHECKS_USERS, PRIVATE_SOCKET, private_member};
 use crate::admin::status::proxies::newest_reports;
-use crate::datadir::files::{CHECKS_USERS, PRIVATE_SOCKET};
 use crate::next_step::{quoted, run};
 use crate::types::NodeId;
 

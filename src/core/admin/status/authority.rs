@@ -21,6 +21,12 @@ pub const CA_DIRECTORY_NAME: &str = "authority";
 /// The name of the configuration file that `serve` and `join` write into a data directory.
 pub const CONFIG_FILE_NAME: &str = "packmaster.toml";
 
+/// While this file exists, a node without TLS checks the users at its peer port. Releases before 0.10.0 do not
+/// create it.
+pub const CHECKS_USERS: &str = "checks-users";
+/// The socket for the clients of a node or proxy that has joined a private database.
+pub const PRIVATE_SOCKET: &str = "durus.sock";
+
 /// A `ClockReading` counts clocks as agreeing unless they differ by more than this.
 pub const CLOCKS_APART_S_MIN: u64 = 3600;
 

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use packmaster_core::datadir::files::PRIVATE_SOCKET;
+use packmaster_core::admin::status::authority::PRIVATE_SOCKET;
 use toml::{Table, Value};
 
 use crate::config::file;

@@ -6,8 +6,8 @@ use std::io::{self};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use packmaster_core::admin::status::authority::CHECKS_USERS;
 use packmaster_core::control::Role;
-use packmaster_core::datadir::files::CHECKS_USERS;
 pub(crate) use packmaster_core::datadir::founders::write_founders;
 use packmaster_core::datadir::founders::{MEMBERS, has_usable_raft_log, read_founders};
 use packmaster_core::datadir::import::{self, ImportError};
