@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use indicatif::HumanBytes;
 use packmaster_core::admin::render::shell::{printable, quoted};
 pub(crate) use packmaster_server::archive::{
-    ArchiveEncryptionKeys, ArchiveUpdateRequest, FolderUpToPiece, Reader, RestoreError,
+    ArchiveEncryptionKeys, ArchiveUpdateRequest, FolderUpToPiece, Patience, Reader, RestoreError,
     RestorePoint, SecretKeyFileArg, UpToDateAt, VerifiedState, WriteError, WriteOutcome, Writer,
     newest_settings, open, restore,
 };
@@ -76,7 +76,8 @@ fn read_inventory(
     reads_all: bool,
 ) -> Result<RestorableInventory, String> {
     let keys = identity.keys().map_err(|error| error_text(&error))?;
-    let store = open(place, false, keys).map_err(|error| error.to_string())?;
+    let store =
+        open(place, false, keys, Patience::OF_COMMAND).map_err(|error| error.to_string())?;
     let inventory = inspect_archive(&store, reads_all, &mut progress_bar_callback());
     inventory.map_err(|error| format!("{place}: {error}"))
 }

@@ -12,7 +12,7 @@ use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::errln;
 use packmaster_server::system::lock;
 
-use super::archive::{self, Reader, RestoreError, RestorePoint, SecretKeyFileArg};
+use super::archive::{self, Patience, Reader, RestoreError, RestorePoint, SecretKeyFileArg};
 use super::{own_command_replacing, progress_bar_callback, split_dir_and_name};
 
 pub(crate) const STATE_OPTIONS: [&str; 3] = ["--at-seq", "--at-time", "--up-to"];
@@ -27,7 +27,7 @@ pub(crate) fn restore_archive_to_file(
 ) -> Result<(Option<FolderName>, PieceSummary)> {
     let until = restore_point.moment;
     let (directory, name) = split_dir_and_name(file)?;
-    let store = archive::open(archive, false, identity.keys()?)?;
+    let store = archive::open(archive, false, identity.keys()?, Patience::OF_COMMAND)?;
     let reader = Reader::new(store, archive, restore_point);
     let disk = Arc::new(PosixDisk::new(directory).for_copies().writing_behind());
     let options = Options { until, ..Options::default() };

@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use anyhow::{anyhow, bail, ensure};
+use anyhow::{bail, ensure};
 use archiving::Archiver;
 use destination::Destination;
 use local::LocalFileSource;
@@ -27,7 +27,7 @@ use serde_json::json;
 
 use crate::client::Client;
 use crate::tools::archive::{
-    self, ArchiveEncryptionKeys, FolderUpToPiece, Reader, RestorePoint, SecretKeyFileArg,
+    self, FolderUpToPiece, Patience, Reader, RestorePoint, SecretKeyFileArg,
 };
 use crate::tools::destination::check_file_path;
 use crate::tools::shelf::past::PointInTime;
@@ -49,6 +49,7 @@ pub(crate) mod remote;
 mod report;
 pub mod serve;
 mod source_directory;
+mod upkeep;
 mod waiting;
 
 /// Exit status if the files cannot be verified to be the same database.
@@ -140,6 +141,13 @@ pub struct Args {
     /// Format of standard output; json prints one object per line
     #[arg(long, value_enum, default_value_t = ReplicateOutputFormat::Text)]
     output: ReplicateOutputFormat,
+}
+
+impl Args {
+    /// A follower tries again by itself, and reports the outage meanwhile.
+    fn patience(&self) -> Patience {
+        if self.follow { Patience::NONE } else { Patience::OF_COMMAND }
+    }
 }
 
 /// The format of standard output.
@@ -286,14 +294,7 @@ fn build_replica_and_archiver(
         .hashed_by(HashBehind::start)
         .stamped_by(Box::new(move || file_change_fingerprint(&dest)));
     let Some(place) = &args.archive else { return Ok((replica, None)) };
-    let keys = ArchiveEncryptionKeys::for_recipients(&args.archive_recipient.join(","));
-    let keys = keys.map_err(|why| anyhow!("--archive-recipient: {why}"))?;
-    ensure!(
-        keys.has_recipients() || args.archive_recipient.is_empty(),
-        "--archive-recipient is empty: give a public key as age-keygen prints it"
-    );
-    let mut archiver = Archiver::new(place, keys, &args.dest, rebase, verify_all)?;
-    archiver.retention_period = args.archive_keep;
+    let archiver = Archiver::new(place, args)?;
     let waiting = archiver.handle_for_replica().upload_queue;
     let replica = replica.retiring_to(Box::new(move |held| waiting.queue_replaced_file(held)));
     Ok((replica, Some(archiver)))
@@ -322,7 +323,7 @@ fn open_archive_reader(args: &Args, place: &str) -> Result<Arc<Mutex<Reader>>, S
     let restore_point =
         RestorePoint { moment: args.at.requested_moment(), up_to: args.up_to.clone(), has_older };
     let keys = args.identity.keys().map_err(|error| SourceError::Refused(error_text(&error)))?;
-    Ok(Reader::new(archive::open(place, false, keys)?, place, restore_point))
+    Ok(Reader::new(archive::open(place, false, keys, args.patience())?, place, restore_point))
 }
 
 fn connect_to_source(args: &Args) -> Result<SharedSource, SourceError> {

@@ -8,7 +8,9 @@ use packmaster_core::replica::SourceError;
 
 use super::binding::{DirectoryBinding, DirectoryId};
 use super::encoding::ArchiveEncryptionKeys;
-use super::store::{OnObject, Store};
+use super::listing::list_folder_names;
+use super::names::Piece;
+use super::store::{Cursor, Page, Store};
 use crate::system::{lock, parent};
 
 /// Fails each call once the archive's path leads to another directory than the bound one. In S3 it changes nothing.
@@ -86,8 +88,12 @@ impl BoundStore {
 }
 
 impl Store for BoundStore {
-    fn list(&self, folder: Option<&str>, found: OnObject<'_>) -> Result<(), SourceError> {
-        self.checked(self.store.list(folder, found))
+    fn list_folders(&self, prefix: &str, cursor: &Cursor) -> Result<Page<String>, SourceError> {
+        self.checked(self.store.list_folders(prefix, cursor))
+    }
+
+    fn list_pieces(&self, folder: &str, cursor: &Cursor) -> Result<Page<Piece>, SourceError> {
+        self.checked(self.store.list_pieces(folder, cursor))
     }
 
     fn get(&self, folder: &str, name: &str) -> Result<Option<Bytes>, SourceError> {
@@ -104,9 +110,7 @@ impl Store for BoundStore {
             return self.store.put(folder, name, bytes);
         };
         // The first object creates the directory. Another thread or writer may just have begun the same folder.
-        let mut has_other_folder = false;
-        self.store.list(None, &mut |listed, _| has_other_folder |= listed != folder)?;
-        if has_other_folder {
+        if list_folder_names(&*self.store)?.iter().any(|listed| listed.as_str() != folder) {
             self.check()?;
         }
         self.store.put(folder, name, bytes)?;
@@ -139,7 +143,7 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::archive::open;
+    use crate::archive::directory::DirectoryStore;
 
     const FOLDER: &str = "v2-t0001-n000001-plain-0123456789abcdef-0123456789abcdef";
     const OTHER_FOLDER: &str = "v2-t0001-n000002-plain-0123456789abcdef-0123456789abcdef";
@@ -149,7 +153,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (share, root) = (dir.path().join("share"), dir.path().join("share/archive"));
         fs::create_dir_all(&root).unwrap();
-        let plain = open(root.to_str().unwrap(), true, ArchiveEncryptionKeys::default()).unwrap();
+        let plain = Arc::new(DirectoryStore::new(root.clone(), ArchiveEncryptionKeys::default()));
         let store = BoundStore::new(plain);
         store.record_as_own();
         fs::remove_dir(&root).unwrap();
@@ -163,7 +167,7 @@ mod tests {
     fn work_that_has_begun_in_one_directory_does_not_continue_in_another() {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path().join("archive");
-        let plain = open(root.to_str().unwrap(), true, ArchiveEncryptionKeys::default()).unwrap();
+        let plain = Arc::new(DirectoryStore::new(root.clone(), ArchiveEncryptionKeys::default()));
         let (store, late) = (BoundStore::new(plain.clone()), BoundStore::new(plain.clone()));
         store.put(FOLDER, "head", "own".into()).unwrap();
         late.put(OTHER_FOLDER, "head", "late".into()).unwrap_err();

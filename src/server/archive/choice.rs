@@ -73,7 +73,7 @@ pub fn choose(listing: &mut ArchiveListing, moment: Option<Moment>) -> Result<Ch
     }
     let Some(moment) = moment else {
         let newest = listing.folders.last_mut().expect("an archive has a folder");
-        newest.load_head_and_pieces()?;
+        newest.load_whole()?;
         let fault = newest.why_incomplete().or(listing.broken_link_error.clone());
         let Some(why) = fault else { return Ok(Ok(folders - 1)) };
         return Ok(Err(RestoreObstacle { why, folder_count: folders }));
@@ -90,13 +90,13 @@ pub fn choose(listing: &mut ArchiveListing, moment: Option<Moment>) -> Result<Ch
         if obstacle.as_ref().is_some_and(|(timeline, _)| *timeline != folder.name.timeline) {
             break;
         }
-        folder.load_head_and_pieces()?;
-        let begins = folder.last_known_piece().1.first_tx;
+        let begins = folder.read_first_transaction()?;
         if begins.is_some_and(|begins| is_moment_before_tx(moment, begins)) {
             first = begins;
             first_timeline = folder.name.timeline;
             continue;
         }
+        folder.load_whole()?;
         let fault = folder.why_incomplete();
         // If the next folder begins with the next seq, this folder's last state was current until that transaction.
         let adjoins = first.zip(folder.summary().last_transaction()).is_some_and(|(next, last)| {
@@ -131,19 +131,18 @@ fn folders_begun_by(listing: &mut ArchiveListing, moment: Moment) -> Result<usiz
         if timeline == later[0].name.timeline {
             continue;
         }
-        earlier[nth - 1].load_head_and_pieces()?;
-        let last = earlier[nth - 1].last_known_piece().1.last_transaction();
-        let since_us =
-            earlier[nth - 1].read_next_link()?.ok().and_then(|next| next.timeline_began_us);
-        let since_us = since_us.or(last.map(|last| last.time_us + 1));
+        let mut since_us = earlier[nth - 1].next_timeline_began_us()?;
+        if since_us.is_none() {
+            earlier[nth - 1].load_end()?;
+            let last = earlier[nth - 1].last_known_piece().1.last_transaction();
+            since_us = last.map(|last| last.time_us + 1);
+        }
         if since_us.is_none_or(|since_us| since_us <= time_us) {
             break;
         }
         // The old folders of that timeline may be removed, while the new one still begins with their transactions.
         let oldest = earlier.iter_mut().find(|folder| folder.name.timeline == timeline);
-        let oldest = oldest.expect("the timeline has a folder");
-        oldest.load_head_and_pieces()?;
-        let first = oldest.last_known_piece().1.first_tx;
+        let first = oldest.expect("the timeline has a folder").read_first_transaction()?;
         if !first.is_some_and(|first| is_moment_before_tx(moment, first)) {
             folders = nth;
         }
@@ -199,7 +198,7 @@ pub fn newest_verified_state(
 ) -> Result<Option<VerifiedState>, ReplicaError> {
     let mut best: Option<(u32, VerifiedState)> = None;
     for folder in folders.iter_mut().rev() {
-        folder.load_head_and_pieces()?;
+        folder.load_whole()?;
         // The file before a pack may go further than the remains of the file after it.
         if let Some((timeline, whole)) = &best {
             let goes_further = seq_of(folder.summary().last_transaction()) > seq_of(whole.last_tx);
@@ -230,8 +229,7 @@ pub fn restorable_state(folder: &Folder) -> Option<VerifiedState> {
     if folder.name.base.generation.is_some() && state.seal_and_tip.is_none() {
         return None;
     }
-    let piece = folder.file_pieces().last().copied();
-    let up_to = FolderUpToPiece { folder: folder.name.clone(), piece };
+    let up_to = FolderUpToPiece { folder: folder.name.clone(), piece: folder.last_piece() };
     let last_tx = if state.foreign.is_none() { summary.last_transaction() } else { None };
     Some(VerifiedState { up_to, last_tx, file_bytes: state.end })
 }

@@ -14,15 +14,18 @@ use bytes::Bytes;
 use packmaster_core::replica::SourceError;
 
 use super::encoding::ArchiveEncryptionKeys;
-use super::names::FolderName;
-use super::store::{OnObject, Store};
+use super::names::{FolderName, Piece};
+use super::store::{Cursor, Page, Store};
 
 const UNFINISHED_SUFFIX: &str = ".part";
 /// An unfinished object that has not grown for this long was left by a writer that has died.
 const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
+/// The pieces in one page of a listing, which then takes at most 6 MiB.
+const PAGE_PIECES_MAX: usize = 48 << 10;
 
 pub struct DirectoryStore {
     root: PathBuf,
+    page_pieces: usize,
     /// The abandoned unfinished objects that listings have seen.
     abandoned_parts: Mutex<BTreeSet<PathBuf>>,
     encryption_keys: ArchiveEncryptionKeys,
@@ -30,7 +33,8 @@ pub struct DirectoryStore {
 
 impl DirectoryStore {
     pub fn new(root: PathBuf, encryption_keys: ArchiveEncryptionKeys) -> DirectoryStore {
-        DirectoryStore { root, abandoned_parts: Mutex::default(), encryption_keys }
+        let abandoned_parts = Mutex::default();
+        DirectoryStore { root, page_pieces: PAGE_PIECES_MAX, abandoned_parts, encryption_keys }
     }
 
     fn write(&self, folder: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
@@ -50,14 +54,16 @@ fn is_abandoned(part: &Path) -> bool {
     matches!(age, Ok(Ok(age)) if age > ABANDONED_AFTER)
 }
 
-/// The names in a directory; none if it is missing.
-fn list_entry_names(dir: &Path) -> Result<Vec<String>, SourceError> {
+/// Calls `found` with each name in a directory. A missing directory has none.
+fn for_each_name(dir: &Path, found: &mut dyn FnMut(&str)) -> io::Result<()> {
     let entries = match fs::read_dir(dir) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries.map_err(to_source_error("list", dir))?,
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+        entries => entries?,
     };
-    let names = entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
-    names.collect::<io::Result<_>>().map_err(to_source_error("list", dir))
+    for entry in entries {
+        found(&entry?.file_name().to_string_lossy());
+    }
+    Ok(())
 }
 
 fn to_source_error(verb: &str, path: &Path) -> impl FnOnce(io::Error) -> SourceError {
@@ -72,29 +78,54 @@ fn to_source_error(verb: &str, path: &Path) -> impl FnOnce(io::Error) -> SourceE
 }
 
 impl Store for DirectoryStore {
-    fn list(&self, folder: Option<&str>, found: OnObject<'_>) -> Result<(), SourceError> {
-        let mut folders = match folder {
-            Some(folder) => vec![folder.to_owned()],
-            None => list_entry_names(&self.root)?,
-        };
+    fn list_folders(&self, prefix: &str, cursor: &Cursor) -> Result<Page<String>, SourceError> {
+        let mut items = Vec::new();
         // Other directories, such as lost+found, may not even be readable.
-        folders.retain(|name| FolderName::is_archive_folder(name));
-        for folder in folders {
-            let dir = self.root.join(&folder);
-            // Only the root must be a directory. A file that is named like a folder is ignored.
-            if dir.is_file() {
-                continue;
+        let listed = for_each_name(&self.root, &mut |name| {
+            if name.starts_with(prefix)
+                && name > cursor.after.as_str()
+                && FolderName::is_archive_folder(name)
+            {
+                items.push(name.to_owned());
             }
-            for name in list_entry_names(&dir)? {
-                if name.starts_with('.') && name.ends_with(UNFINISHED_SUFFIX) {
-                    let abandoned = Some(dir.join(name)).filter(|part| is_abandoned(part));
-                    lock(&self.abandoned_parts).extend(abandoned);
-                } else {
-                    found(&folder, &name);
+        });
+        listed.map_err(to_source_error("list", &self.root))?;
+        // A file that is named like a folder is ignored.
+        items.retain(|name| !self.root.join(name).is_file());
+        items.sort();
+        Ok(Page { items, next: None })
+    }
+
+    /// A directory has no order. So each page reads all names, and keeps the smallest.
+    fn list_pieces(&self, folder: &str, cursor: &Cursor) -> Result<Page<Piece>, SourceError> {
+        let dir = self.root.join(folder);
+        let mut smallest = Vec::new();
+        // The greatest name that can still be in the page, once there are more than fit.
+        let mut last = None::<String>;
+        let cut_to_page = |smallest: &mut Vec<Piece>| {
+            let last = *smallest.select_nth_unstable(self.page_pieces - 1).1;
+            smallest.truncate(self.page_pieces);
+            Some(last.to_string())
+        };
+        let listed = for_each_name(&dir, &mut |name| {
+            if name.starts_with('.') && name.ends_with(UNFINISHED_SUFFIX) {
+                let abandoned = Some(dir.join(name)).filter(|part| is_abandoned(part));
+                lock(&self.abandoned_parts).extend(abandoned);
+            } else if name > cursor.after.as_str() && last.as_deref().is_none_or(|last| name < last)
+            {
+                smallest.extend(Piece::parse(name));
+                if smallest.len() == 2 * self.page_pieces {
+                    last = cut_to_page(&mut smallest);
                 }
             }
+        });
+        listed.map_err(to_source_error("list", &dir))?;
+        if smallest.len() > self.page_pieces {
+            last = cut_to_page(&mut smallest);
         }
-        Ok(())
+        smallest.sort_unstable();
+        smallest.shrink_to_fit();
+        Ok(Page { items: smallest, next: last.map(Cursor::after) })
     }
 
     fn get(&self, folder: &str, name: &str) -> Result<Option<Bytes>, SourceError> {
@@ -159,9 +190,34 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path().join("archive");
         let store = DirectoryStore::new(root.clone(), ArchiveEncryptionKeys::default());
-        store.list(None, &mut |_, name| panic!("a missing archive has {name}")).unwrap();
+        assert!(store.list_folders("v", &Cursor::default()).unwrap().items.is_empty());
         fs::write(&root, "text").unwrap();
-        let why = store.list(None, &mut |_, _| {}).unwrap_err().to_string();
+        let why = store.list_folders("v", &Cursor::default()).err().unwrap().to_string();
         assert!(why.contains(root.to_str().unwrap()) && why.contains("Not a directory"), "{why}");
+    }
+
+    #[test]
+    fn pages_have_each_piece_once_and_in_order() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut store = DirectoryStore::new(dir.path().into(), ArchiveEncryptionKeys::default());
+        let next = |before: &Piece| Some(Piece::new_after(Some(before), b"x"));
+        let pieces = Vec::from_iter(
+            std::iter::successors(Some(Piece::new_after(None, b"x")), next).take(24),
+        );
+        fs::create_dir(dir.path().join("f")).unwrap();
+        for name in pieces.iter().map(Piece::to_string).chain(["head".into(), "0-notes".into()]) {
+            fs::write(dir.path().join("f").join(name), "").unwrap();
+        }
+        for page_pieces in [1, 5, 12, 23, 24, 25] {
+            store.page_pieces = page_pieces;
+            let (mut listed, mut cursor) = (Vec::new(), Some(Cursor::after(Piece::position(3))));
+            while let Some(at) = cursor {
+                let page = store.list_pieces("f", &at).unwrap();
+                assert!(page.items.len() <= page_pieces);
+                listed.extend(page.items);
+                cursor = page.next;
+            }
+            assert_eq!(listed, pieces[3..], "pages of {page_pieces}");
+        }
     }
 }

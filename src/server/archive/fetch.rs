@@ -1,4 +1,4 @@
-//! Reads a row (a sequence of consecutive pieces) like a file. Each piece is fetched whole and checked.
+//! Reads a row of pieces like a file. Each piece is fetched whole and checked.
 //!
 //! While reads are sequential, more and more pieces are fetched ahead, each on its own thread. So the latency of a
 //! request hardly matters, and a short read of the file fetches little.
@@ -17,6 +17,7 @@ use packmaster_core::storage::{DiskError, DiskFile};
 use super::encoding::NEEDS_IDENTITY_MESSAGE;
 use super::names::{FolderName, Piece};
 use super::object::{ObjectError, get_piece};
+use super::row::{Row, RowError, RowPieces};
 use super::store::Store;
 
 /// Limits of what is fetched ahead: pieces, and their bytes.
@@ -24,44 +25,81 @@ const PREFETCH_PIECES_MAX: usize = 64;
 const PREFETCH_BYTES_MAX: u64 = 32 << 20;
 /// Bytes of already read pieces that stay cached in addition to the last piece, because scans seek back a little.
 const CACHED_BYTES_MAX: u64 = 8 << 20;
+/// About what a cached piece takes beside its bytes.
+const CACHED_PIECE_OVERHEAD_BYTES: u64 = 512;
+
+/// The bytes of a piece; None if it is sound, but encrypted.
+type PieceBytes = Option<Bytes>;
+type Fetching = JoinHandle<Result<PieceBytes, ObjectError>>;
 
 /// Reads the pieces of a folder as one file, with read-ahead.
 #[derive(Clone)]
 pub struct Fetcher {
     store: Arc<dyn Store>,
     folder: FolderName,
-    file_pieces: Arc<[Piece]>,
-    read_ahead: Arc<Mutex<ReadAheadState>>,
+    len: u64,
+    state: Arc<Mutex<FetcherState>>,
 }
 
-#[derive(Default)]
-struct ReadAheadState {
-    /// Consecutive pieces that were read, and the index of the one after them.
-    cached_pieces: VecDeque<Option<Bytes>>,
-    cached_bytes: u64,
-    next_piece_index: usize,
-    /// The running fetches of the pieces from `next_piece_index` on.
-    prefetch_threads: VecDeque<JoinHandle<Result<Option<Bytes>, ObjectError>>>,
-    sequential_read_count: usize,
-    verified_count: usize,
+struct FetcherState {
+    /// Continues after the pieces in `window`.
+    pieces: RowPieces,
+    window: Window,
+    /// This piece and all before it have been read.
+    last_verified: Option<Piece>,
     bad_piece: Option<(Piece, ObjectError)>,
     has_failed: bool,
 }
 
-impl ReadAheadState {
-    fn restart_at(&mut self, next_piece_index: usize) {
-        *self = Self { next_piece_index, verified_count: self.verified_count, ..Self::default() };
+/// Consecutive pieces: first those that were read, then those that come next.
+#[derive(Default)]
+struct Window {
+    cached: VecDeque<(Piece, PieceBytes)>,
+    cached_bytes: u64,
+    ahead: VecDeque<(Piece, Option<Fetching>)>,
+    sequential_read_count: usize,
+}
+
+impl Window {
+    fn cached_at(&self, offset: u64) -> Option<&(Piece, PieceBytes)> {
+        let nth = self.cached.partition_point(|(piece, _)| piece.to <= offset);
+        self.cached.get(nth).filter(|(piece, _)| piece.from <= offset)
+    }
+
+    fn is_next(&self, offset: u64) -> bool {
+        match (self.ahead.front(), self.cached.back()) {
+            (Some((next, _)), _) => (next.from..next.to).contains(&offset),
+            (None, last) => last.is_some_and(|(last, _)| last.to == offset),
+        }
+    }
+
+    fn add_read(&mut self, piece: Piece, bytes: PieceBytes) {
+        while self.cached_bytes > CACHED_BYTES_MAX
+            && let Some((oldest, _)) = self.cached.pop_front()
+        {
+            self.cached_bytes -= oldest.len() + CACHED_PIECE_OVERHEAD_BYTES;
+        }
+        self.cached_bytes += piece.len() + CACHED_PIECE_OVERHEAD_BYTES;
+        self.cached.push_back((piece, bytes));
+        self.sequential_read_count += 1;
     }
 }
 
 impl Fetcher {
-    /// The pieces in `file_pieces` must cover a file from its first byte on, and may overlap.
-    pub fn new(store: Arc<dyn Store>, folder: FolderName, file_pieces: Arc<[Piece]>) -> Fetcher {
-        Fetcher { store, folder, file_pieces, read_ahead: Arc::default() }
+    pub fn new(store: &Arc<dyn Store>, folder: &FolderName, row: &Row) -> Fetcher {
+        let state = FetcherState {
+            pieces: RowPieces::new(store, folder, row, 0),
+            window: Window::default(),
+            last_verified: None,
+            bad_piece: None,
+            has_failed: false,
+        };
+        let state = Arc::new(Mutex::new(state));
+        Fetcher { store: store.clone(), folder: folder.clone(), len: row.end(), state }
     }
 
     pub fn len(&self) -> u64 {
-        self.file_pieces.last().map_or(0, |piece| piece.to)
+        self.len
     }
 
     pub fn as_file(&self) -> Arc<dyn DiskFile> {
@@ -70,28 +108,29 @@ impl Fetcher {
 
     /// Takes the piece that has made a read fail, with its error.
     pub fn take_bad_piece(&self) -> Option<(Piece, ObjectError)> {
-        lock(&self.read_ahead).bad_piece.take()
+        lock(&self.state).bad_piece.take()
     }
 
     /// Whether a piece could not be fetched.
     pub fn has_failed(&self) -> bool {
-        lock(&self.read_ahead).has_failed
+        lock(&self.state).has_failed
     }
 
-    pub fn verified_pieces(&self) -> &[Piece] {
-        &self.file_pieces[..lock(&self.read_ahead).verified_count]
+    /// The piece up to which all have been read.
+    pub fn last_verified_piece(&self) -> Option<Piece> {
+        lock(&self.state).last_verified
+    }
+
+    /// Counts the row as verified up to this piece.
+    pub fn set_last_verified_piece(&self, piece: Option<Piece>) {
+        lock(&self.state).last_verified = piece;
     }
 
     pub fn read_exact_at(&self, mut offset: u64, mut buf: &mut [u8]) -> Result<(), SourceError> {
         while !buf.is_empty() {
-            let nth = self.file_pieces.partition_point(|piece| piece.to <= offset);
-            let Some(piece) = self.file_pieces.get(nth) else {
-                let folder = &self.folder;
-                return Err(SourceError::Refused(format!("{folder} ends before offset {offset}")));
-            };
+            let (piece, bytes) = self.piece_at(offset)?;
             let needs_key = || SourceError::Refused(NEEDS_IDENTITY_MESSAGE.to_owned());
-            let bytes = self.piece_bytes(nth)?.ok_or_else(needs_key)?;
-            let bytes = bytes.slice((offset - piece.from) as usize..);
+            let bytes = bytes.ok_or_else(needs_key)?.slice((offset - piece.from) as usize..);
             let (now, later) = buf.split_at_mut(bytes.len().min(buf.len()));
             now.copy_from_slice(&bytes[..now.len()]);
             offset += now.len() as u64;
@@ -100,68 +139,72 @@ impl Fetcher {
         Ok(())
     }
 
-    /// The bytes of the piece with this index; None if it is sound, but encrypted.
-    pub fn piece_bytes(&self, nth: usize) -> Result<Option<Bytes>, SourceError> {
-        let mut state = lock(&self.read_ahead);
-        let first_kept = state.next_piece_index - state.cached_pieces.len();
-        if (first_kept..state.next_piece_index).contains(&nth) {
-            return Ok(state.cached_pieces[nth - first_kept].clone());
+    /// The piece that has the byte at `offset`.
+    pub fn piece_at(&self, offset: u64) -> Result<(Piece, PieceBytes), SourceError> {
+        let state = &mut *lock(&self.state);
+        if let Some(cached) = state.window.cached_at(offset) {
+            return Ok(cached.clone());
         }
-        if nth != state.next_piece_index {
-            state.restart_at(nth);
+        if !state.window.is_next(offset) {
+            state.window = Window::default();
+            state.pieces.seek(offset);
         }
-        if self.store.should_prefetch() {
-            self.start_prefetches(&mut state);
+        match self.look_ahead(state) {
+            Ok(()) => {}
+            Err(RowError::Gone(piece)) => {
+                return Err(self.fail(state, piece, ObjectError::Missing));
+            }
+            Err(RowError::Store(error)) => {
+                (state.window, state.has_failed) = (Window::default(), true);
+                return Err(error);
+            }
         }
-        let fetched = match state.prefetch_threads.pop_front() {
+        let next = state.window.ahead.pop_front().filter(|(piece, _)| piece.from <= offset);
+        let Some((piece, fetching)) = next else {
+            state.window = Window::default();
+            let folder = &self.folder;
+            return Err(SourceError::Refused(format!("{folder} has no byte at offset {offset}")));
+        };
+        let fetched = match fetching {
             Some(fetching) => fetching.join().unwrap_or_else(|panic| resume_unwind(panic)),
-            None => self.fetch_piece(&self.file_pieces[nth]),
+            None => get_piece(&*self.store, &self.folder, &piece).map(|(_, bytes)| bytes),
         };
-        let bytes = match fetched {
-            Ok(bytes) => bytes,
-            Err(error) => {
-                state.restart_at(0);
-                state.has_failed = true;
-                if let ObjectError::Store(error) = error {
-                    return Err(error);
-                }
-                let piece = self.file_pieces[nth];
-                let why = format!("{}/{piece} {error}", self.folder);
-                state.bad_piece = Some((piece, error));
-                return Err(SourceError::Refused(why));
-            }
-        };
-        while state.cached_bytes > CACHED_BYTES_MAX {
-            let oldest = state.next_piece_index - state.cached_pieces.len();
-            state.cached_pieces.pop_front();
-            state.cached_bytes -= self.file_pieces[oldest].len();
+        let bytes = fetched.map_err(|error| self.fail(state, piece, error))?;
+        state.window.add_read(piece, bytes.clone());
+        if (piece.from..piece.to).contains(&state.last_verified.map_or(0, |last| last.to)) {
+            state.last_verified = Some(piece);
         }
-        state.cached_bytes += self.file_pieces[nth].len();
-        state.cached_pieces.push_back(bytes.clone());
-        state.verified_count += usize::from(nth == state.verified_count);
-        state.next_piece_index = nth + 1;
-        state.sequential_read_count += 1;
-        Ok(bytes)
+        Ok((piece, bytes))
     }
 
-    fn fetch_piece(&self, piece: &Piece) -> Result<Option<Bytes>, ObjectError> {
-        Ok(get_piece(&*self.store, &self.folder, piece)?.1)
+    fn fail(&self, state: &mut FetcherState, piece: Piece, error: ObjectError) -> SourceError {
+        (state.window, state.has_failed) = (Window::default(), true);
+        if let ObjectError::Store(error) = error {
+            return error;
+        }
+        let why = format!("{}/{piece} {error}", self.folder);
+        state.bad_piece = Some((piece, error));
+        SourceError::Refused(why)
     }
 
-    fn start_prefetches(&self, state: &mut ReadAheadState) {
-        let count = (state.sequential_read_count + 1).min(PREFETCH_PIECES_MAX);
-        let wanted = self.file_pieces[state.next_piece_index..].iter().take(count);
-        let mut bytes = 0;
-        for (nth, piece) in wanted.copied().enumerate() {
+    /// Finds the next piece, unless the row has ended, and begins to fetch as many as are worth it.
+    fn look_ahead(&self, state: &mut FetcherState) -> Result<(), RowError> {
+        let FetcherState { pieces, window: Window { ahead, sequential_read_count, .. }, .. } =
+            state;
+        let prefetches = self.store.should_prefetch();
+        let count =
+            if prefetches { (*sequential_read_count + 1).min(PREFETCH_PIECES_MAX) } else { 1 };
+        let mut bytes: u64 = ahead.iter().map(|(piece, _)| piece.len()).sum();
+        while ahead.len() < count
+            && bytes < PREFETCH_BYTES_MAX
+            && let Some(piece) = pieces.next_piece()?
+        {
             bytes += piece.len();
-            if nth > 0 && bytes > PREFETCH_BYTES_MAX {
-                return;
-            }
-            if nth == state.prefetch_threads.len() {
-                let shared = self.clone();
-                state.prefetch_threads.push_back(spawn(move || shared.fetch_piece(&piece)));
-            }
+            let (store, folder) = (self.store.clone(), self.folder.clone());
+            let fetch = move || get_piece(&*store, &folder, &piece).map(|(_, bytes)| bytes);
+            ahead.push_back((piece, prefetches.then(|| spawn(fetch))));
         }
+        Ok(())
     }
 }
 

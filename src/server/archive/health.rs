@@ -4,15 +4,18 @@
 //! written before it, and can tell a new archive from one that is gone. The writer and the reviews add what they find.
 
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Instant;
 
 use packmaster_core::admin::render::shell::{printable, quoted};
 use packmaster_core::replica::{ReplicaError, SourceError};
 use packmaster_proto::control::ArchiveReport;
 
+use super::audit::Audit;
 use super::encoding::short_key_names;
-use super::folder::{Folder, FolderRecipients};
+use super::folder::{FirstUpload, Folder, FolderRecipients};
 use super::inspect::{RestorableInventory, gap, inspect_listing};
 use super::names::FolderName;
+use super::object::split_off_store_error;
 use super::place::FormerRetention;
 use super::store::Store;
 use super::survey::ArchiveListing;
@@ -32,22 +35,23 @@ pub(crate) struct ArchiveHealthTracker {
 pub(crate) struct InspectedListing {
     pub(super) listing: ArchiveListing,
     pub(super) findings: RestorableInventory,
+    began: Instant,
 }
 
 impl InspectedListing {
     /// Reviews the archive, and also returns whether all folders were covered. If the store refuses to read an older
     /// folder, as after a move to cold storage, that is a fault, and only the newer folders are reviewed.
     fn list_and_inspect(store: &Arc<dyn Store>) -> Result<(InspectedListing, bool), ReplicaError> {
+        let began = Instant::now();
         let mut listing = ArchiveListing::from_store(store)?;
         let refusal = match inspect_listing(store, &mut listing, false, &mut |_, _| {}) {
-            Ok(findings) => return Ok((InspectedListing { listing, findings }, true)),
+            Ok(findings) => return Ok((InspectedListing { listing, findings, began }, true)),
             Err(refusal @ ReplicaError::Source(SourceError::Refused(_))) => refusal,
             Err(error) => return Err(error),
         };
-        // List again, because a folder is examined only once, even if that has failed.
-        let mut listing = ArchiveListing::from_store(store)?;
         let is_refused = |folder: &mut Folder| {
-            folder.load_head_and_pieces().and_then(|()| folder.read_recipients()).is_err()
+            split_off_store_error(folder.next.clone()).is_err()
+                || folder.load_whole().and_then(|()| folder.read_recipients()).is_err()
         };
         let refused = listing.folders.iter_mut().rposition(is_refused);
         let Some(last) = refused.filter(|at| at + 1 < listing.folders.len()) else {
@@ -57,19 +61,20 @@ impl InspectedListing {
         listing.folders.drain(..=last);
         let mut findings = inspect_listing(store, &mut listing, false, &mut |_, _| {})?;
         findings.faults.push(fault);
-        Ok((InspectedListing { listing, findings }, false))
+        Ok((InspectedListing { listing, findings, began }, false))
     }
 
     /// The time that the start of the retention period must pass before a folder can be removed. None if there is only
     /// one folder, and nothing before it.
     pub(crate) fn next_prunable_time_us(&self) -> Option<u64> {
-        // An interrupted removal leaves what looks like an unfinished upload.
-        let has_remains = self.listing.folders.first().is_some_and(|oldest| {
-            self.listing.unfinished.iter().any(|remains| remains.name < oldest.name)
-        });
+        let has_remains = self.listing.has_remains_of_removal();
         let successors = self.findings.ranges.iter().skip(usize::from(!has_remains));
         let firsts = successors.filter_map(|range| range.first_tx);
         firsts.map(|first| first.time_us).filter(|time_us| *time_us > 0).min()
+    }
+
+    pub(crate) fn audit(&self) -> Audit {
+        Audit::of_listing(&self.listing, self.began)
     }
 
     pub(crate) fn former_retention(&self) -> Option<FormerRetention> {
@@ -79,7 +84,7 @@ impl InspectedListing {
     /// Folder and name of the oldest piece, which a store's lifecycle rules would remove first.
     pub(crate) fn oldest_piece_location(&self) -> Option<(String, String)> {
         let folder = self.listing.folders.first()?;
-        Some((folder.name.to_string(), folder.file_pieces().first()?.to_string()))
+        Some((folder.name.to_string(), folder.first_piece()?.to_string()))
     }
 }
 
@@ -280,15 +285,14 @@ impl ArchiveHealthTracker {
         probed
     }
 
-    /// Whether the store again has the folder that the report calls gone. Costs one request while there is such a
+    /// Whether the store again has the folder that the report calls gone. Costs a few requests while there is such a
     /// folder. Only a review ends the fault.
     pub(crate) fn is_lost_folder_back(&self, store: &Arc<dyn Store>) -> Result<bool, SourceError> {
         let Some(name) = FolderName::parse(&self.lock_report().lost_folder) else {
             return Ok(false);
         };
-        let mut folder = Folder::new(store, name.clone());
-        store.list(Some(name.as_str()), &mut |_, object| folder.add_listed_object(object))?;
-        Ok(!folder.pieces.is_empty() && !folder.is_unfinished())
+        let folder = Folder::open(store, name)?;
+        Ok(folder.first_upload == FirstUpload::Finished && folder.list_pieces(0).peek()?.is_some())
     }
 
     /// Records damage in a folder. It is reported until a verification has got past that folder.

@@ -1,6 +1,6 @@
 //! Finds out what can be restored from an archive.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use packmaster_core::admin::render::shell::printable;
@@ -9,9 +9,10 @@ use packmaster_core::shelf::{Scan, ScanItem, ScanStepResult};
 
 use super::choice::{VerifiedState, restorable_state};
 use super::folder::{Folder, FolderRecipients};
-use super::names::{NEXT, Piece};
-use super::object::{TransactionRef, get_piece, split_off_store_error};
+use super::names::NEXT;
+use super::object::{ObjectError, TransactionRef, get_piece, split_off_store_error};
 use super::place::WriterPlace;
+use super::row::RowError;
 use super::store::Store;
 use super::survey::{ArchiveListing, NOT_AN_ARCHIVE};
 use crate::disk::HashBehind;
@@ -84,20 +85,20 @@ pub(super) fn inspect_listing(
     if listing.folders.is_empty() {
         faults.append(&mut remarks);
     }
-    let names: Vec<_> = listing.folders.iter().map(|folder| folder.name.to_string()).collect();
+    let names: BTreeSet<_> = listing.folders.iter().map(|folder| folder.name.to_string()).collect();
     let mut ranges = Vec::new();
     for folder in &mut listing.folders {
-        folder.load_head_and_pieces()?;
+        folder.load_whole()?;
         if reads_all {
             verify(folder, progress)?;
             remarks.extend(unused_piece_damage(&**store, folder)?);
         }
-        match folder.lists_next.then(|| folder.read_next_link()).transpose()? {
-            Some(Ok(next)) if !names.contains(&next.folder) => {
+        match split_off_store_error(folder.next.clone())? {
+            Ok(next) if !names.contains(&next.folder) => {
                 faults.push(format!("the folder {} is missing", printable(&next.folder)));
             }
-            Some(Err(why)) => faults.push(format!("{}/{NEXT} {why}", folder.name)),
-            _ => {}
+            Ok(_) | Err(ObjectError::Missing) => {}
+            Err(why) => faults.push(format!("{}/{NEXT} {why}", folder.name)),
         }
         let known = folder.last_known_piece().1;
         ranges.push(RestorableRange {
@@ -143,10 +144,18 @@ fn verify(folder: &mut Folder, progress: &mut dyn FnMut(u64, u64)) -> Result<(),
 /// Reports damaged pieces outside the row: those after a gap, and those of concurrent writers.
 fn unused_piece_damage(store: &dyn Store, folder: &Folder) -> Result<Vec<String>, SourceError> {
     let mut damaged = Vec::new();
-    let is_spare = |piece: &&Piece| folder.file_pieces().binary_search(piece).is_err();
-    for piece in folder.pieces.iter().filter(is_spare) {
+    let (mut listed, mut row) = (folder.list_pieces(0), folder.row_pieces(0));
+    while let Some(piece) = listed.next_piece()? {
+        row.seek(piece.from);
+        let is_in_row = match row.next_piece() {
+            Err(RowError::Store(error)) => return Err(error),
+            found => found.is_ok_and(|found| found == Some(piece)),
+        };
         let name = &folder.name;
-        if let Err(why) = split_off_store_error(get_piece(store, name, piece))? {
+        if !is_in_row
+            && !folder.is_known_bad(&piece)
+            && let Err(why) = split_off_store_error(get_piece(store, name, &piece))?
+        {
             damaged.push(format!("{name}/{piece}, which no restore uses, {why}"));
         }
     }
@@ -167,7 +176,7 @@ pub fn gap(
 /// The settings that the cluster had when it last wrote to the archive.
 pub fn newest_settings(store: &Arc<dyn Store>) -> Result<BTreeMap<String, String>, SourceError> {
     for folder in ArchiveListing::from_store(store)?.folders.iter_mut().rev() {
-        folder.load_head_and_pieces()?;
+        folder.load_end()?;
         if let (Some(_), summary) = folder.last_known_piece() {
             return Ok(summary.settings.clone());
         }

@@ -12,6 +12,13 @@ pub const HEAD_OBJECT: &str = "head";
 /// The name of the object that names the next folder.
 pub const NEXT: &str = "next";
 
+/// How the names of folders begin: those of version 2 and later, and those of version 1, which begin with the year.
+pub const FOLDER_PREFIX: &str = "v";
+pub const VERSION_1_FOLDER_PREFIX: &str = "20";
+/// How the name of a piece begins, in a file of less than 100 TB.
+pub const PIECE_PREFIX: &str = "0";
+const OFFSET_DIGITS: usize = 15;
+
 /// The name of a folder, which holds one file of the database. Names sort from the oldest folder to the newest.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct FolderName {
@@ -89,6 +96,20 @@ impl FolderName {
         FolderName::parse(text).is_some() || FolderName::parse_unsupported_version(text).is_some()
     }
 
+    /// A text that sorts just before the names of all folders with this timeline and number.
+    pub(crate) fn position(&self) -> String {
+        format!("v{VERSION}-t{:04}-n{:06}", self.timeline, self.number)
+    }
+
+    /// Whether two writers have begun this folder and `other` without knowing of each other.
+    pub(crate) fn is_rival_of(&self, other: &FolderName) -> bool {
+        let place = |name: &FolderName| (name.number, name.base.generation);
+        self != other
+            && self.timeline == other.timeline
+            && !self.is_version_1()
+            && (place(self) == place(other) || self.database_id != other.database_id)
+    }
+
     pub(crate) fn is_version_1(&self) -> bool {
         self.database_id.is_none()
     }
@@ -115,6 +136,13 @@ pub struct Piece {
     pub hash: Chain,
 }
 
+/// The place at which one piece ends and its children begin. The default is the beginning of a file.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub(crate) struct Joint {
+    pub offset: u64,
+    pub hash: Chain,
+}
+
 impl Piece {
     /// The piece with these bytes that follows `before`.
     pub(crate) fn new_after(before: Option<&Piece>, bytes: &[u8]) -> Piece {
@@ -130,10 +158,34 @@ impl Piece {
             [from, to, parent, hash] => (from, to, Some(Chain::from_hex(parent)?), hash),
             _ => return None,
         };
-        let from = from.parse().ok()?;
-        let to = to.parse().ok()?;
+        let offset = |text: &str| text.parse().ok().filter(|_| text.len() == OFFSET_DIGITS);
+        let (from, to) = (offset(from)?, offset(to)?);
         let piece = Piece { from, to, previous_hash: parent, hash: Chain::from_hex(hash)? };
         (from < to && piece.len() <= PIECE_BYTES_MAX).then_some(piece)
+    }
+
+    /// A text that sorts just before the names of all pieces that begin at `offset`.
+    pub(crate) fn position(offset: u64) -> String {
+        format!("{offset:0OFFSET_DIGITS$}")
+    }
+
+    pub(crate) fn start(&self) -> Joint {
+        let hash = self.previous_hash.filter(|_| self.from > 0).unwrap_or_default();
+        Joint { offset: self.from, hash }
+    }
+
+    pub(crate) fn end(&self) -> Joint {
+        Joint { offset: self.to, hash: self.hash }
+    }
+
+    /// The piece that would lead from one joint to the other.
+    pub(crate) fn between(start: Joint, end: Joint) -> Piece {
+        Piece {
+            from: start.offset,
+            to: end.offset,
+            previous_hash: Some(start.hash),
+            hash: end.hash,
+        }
     }
 
     pub fn len(&self) -> u64 {

@@ -134,6 +134,11 @@ impl PieceSummary {
         self.state.as_ref()?.seal_and_tip.as_ref()
     }
 
+    /// The chain at the end of the last complete transaction, if that has one.
+    pub(crate) fn covering_chain(&self) -> Option<&SealAndChainTip> {
+        self.state.as_ref().filter(|state| state.foreign.is_none())?.seal_and_tip.as_ref()
+    }
+
     pub fn last_transaction(&self) -> Option<TransactionRef> {
         self.chain_tip().map(|last| TransactionRef { seq: last.seq, time_us: last.time_us })
     }

@@ -26,7 +26,7 @@ impl ArchiveProof {
         ArchiveProof {
             directory: store.bound(),
             folder: folder.name.clone(),
-            last_piece: folder.file_pieces().last().copied(),
+            last_piece: folder.last_piece(),
             newest_folder: newest.clone(),
         }
     }
@@ -38,8 +38,8 @@ impl ArchiveProof {
 
     /// Whether `store` still has that archive. Two disks that take turns at a path may have the same device and inode.
     pub(crate) fn holds_in(&self, store: &Arc<dyn Store>) -> Result<bool, SourceError> {
-        let listing = ArchiveListing::from_store(store)?;
-        Ok(listing.has(&self.folder, self.last_piece)
+        let listing = ArchiveListing::of_newest_folders(store, Some(&self.folder))?;
+        Ok(listing.has(&self.folder, self.last_piece)?
             && listing.folders.last().is_some_and(|last| last.name <= self.newest_folder))
     }
 }

@@ -27,14 +27,14 @@ pub(crate) fn prune(
     if ends_with_headless_upload(&mut listing.folders)? {
         listing.folders.pop();
     }
-    let Some((kept, first)) = oldest_needed_folder(&mut listing.folders, since_us)? else {
+    let Some((kept, first)) = oldest_needed_folder(&mut listing, since_us)? else {
         return Ok(None);
     };
     let (older, needed) = listing.folders.split_at_mut(kept);
     let abandoned = listing.unfinished.iter().filter(|folder| folder.name < needed[0].name);
     let needless = Vec::from_iter(abandoned.chain(older.iter()));
-    if needless.is_empty() {
-        return Ok(None);
+    for folder in needed.iter_mut() {
+        folder.load_whole()?;
     }
     needed[0].verify_all_pieces()?;
     if let Some(fault) = needed.iter().find_map(Folder::why_incomplete) {
@@ -48,26 +48,32 @@ pub(crate) fn prune(
 /// Such a folder replaces no older one, but it does not keep the older ones from expiring either.
 fn ends_with_headless_upload(folders: &mut [Folder]) -> Result<bool, SourceError> {
     let [.., before, newest] = folders else { return Ok(false) };
-    if before.lists_next || newest.has_head_object {
+    if before.has_next() || newest.has_head() {
         return Ok(false);
     }
-    newest.load_head_and_pieces()?;
+    newest.load_whole()?;
     Ok(newest.why_incomplete().is_some())
 }
 
 /// Whether some folder has only states before `since_us`, so that `prune` would remove it.
 pub fn has_expired_folder(store: &Arc<dyn Store>, since_us: u64) -> Result<bool, SourceError> {
-    Ok(oldest_needed_folder(&mut ArchiveListing::from_store(store)?.folders, since_us)?
+    Ok(oldest_needed_folder(&mut ArchiveListing::from_store(store)?, since_us)?
         .is_some_and(|(kept, _)| kept > 0))
 }
 
-/// The index of the newest folder that has the state at `since_us`, and that folder's first transaction.
+/// The index of the newest folder that has the state at `since_us`, and that folder's first transaction. None if there
+/// is no such folder, or nothing before it.
 fn oldest_needed_folder(
-    folders: &mut [Folder],
+    listing: &mut ArchiveListing,
     since_us: u64,
 ) -> Result<Option<(usize, TransactionRef)>, SourceError> {
-    for nth in (0..folders.len()).rev() {
-        folders[nth].load_head_and_pieces()?;
+    let has_remains = listing.has_remains_of_removal();
+    let folders = &mut listing.folders;
+    for nth in (usize::from(!has_remains)..folders.len()).rev() {
+        if folders[nth].read_first_transaction()?.is_none_or(|first| first.time_us > since_us) {
+            continue;
+        }
+        folders[nth].load_whole()?;
         let first = restorable_state(&folders[nth]).and(folders[nth].summary().first_tx);
         let Some(first) = first.filter(|first| (1..=since_us).contains(&first.time_us)) else {
             continue;
@@ -77,10 +83,10 @@ fn oldest_needed_folder(
         let timeline = folders[nth].name.timeline;
         let before = folders[..nth].iter_mut().rfind(|folder| folder.name.timeline != timeline);
         let Some(before) = before else { return Ok(Some((nth, first))) };
-        before.load_head_and_pieces()?;
+        before.load_end()?;
         let summary = before.last_known_piece().1;
         let last_us = summary.last_transaction().map(|last| last.time_us).max(summary.current_us);
-        let rollback_us = before.read_next_link()?.ok().and_then(|next| next.timeline_began_us);
+        let rollback_us = before.next_timeline_began_us()?;
         if rollback_us.max(last_us).is_none_or(|ended_us| ended_us <= since_us) {
             return Ok(Some((nth, first)));
         }
@@ -90,14 +96,12 @@ fn oldest_needed_folder(
 
 /// Removes a folder. Once `next`, `head` and the first piece are gone, the rest looks like an unfinished upload.
 fn remove_folder(store: &dyn Store, folder: &Folder) -> Result<(), SourceError> {
-    let pieces = folder.pieces.iter().map(ToString::to_string);
-    let mut names =
-        Vec::from_iter([NEXT, HEAD_OBJECT].map(str::to_owned).into_iter().chain(pieces));
-    // `folder.pieces` omits the pieces that were found damaged.
-    store.list(Some(folder.name.as_str()), &mut |_, name| {
-        if super::names::Piece::parse(name).is_some_and(|piece| !folder.pieces.contains(&piece)) {
-            names.push(name.to_owned());
-        }
-    })?;
-    names.iter().try_for_each(|name| store.remove(folder.name.as_str(), name))
+    let remove = |name: &str| store.remove(folder.name.as_str(), name);
+    remove(NEXT)?;
+    remove(HEAD_OBJECT)?;
+    let mut pieces = folder.list_pieces(0);
+    while let Some(piece) = pieces.next_piece()? {
+        remove(&piece.to_string())?;
+    }
+    Ok(())
 }

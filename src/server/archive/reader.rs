@@ -99,7 +99,7 @@ impl Reader {
         listing.folders.retain(|folder| folder.name == up_to.folder);
         listing.broken_link_error = None;
         let exists = match (listing.folders.first_mut(), &up_to.piece) {
-            (Some(folder), Some(piece)) => folder.forget_pieces_after(piece)?,
+            (Some(folder), Some(piece)) => folder.load_up_to(piece)?,
             (folder, _) => folder.is_some(),
         };
         if exists { Ok(listing) } else { refused(format!("there is no {up_to}")) }
@@ -130,7 +130,7 @@ impl Reader {
         for nth in (oldest..=chosen).rev() {
             let folder = &mut listing.folders[nth];
             if folder.name.timeline == timeline {
-                folder.load_head_and_pieces()?;
+                folder.load_whole()?;
                 if nth == chosen || choice::restorable_state(folder).is_some() {
                     self.offered_folders.push((nth, folder.open_fetcher()));
                 }

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use packmaster_core::replica::{ReplicaError, ReplicaFile, base_of, seal_of};
+use packmaster_core::replica::{ReplicaError, ReplicaFile, SourceError, base_of, seal_of};
 use packmaster_core::shelf::{Moment, Scan, ScanItem, SealInfo, rechain};
 use packmaster_core::storage::DiskFile;
-use packmaster_core::types::Seq;
+use packmaster_core::types::{Chain, Seq};
 
 use super::folder::Folder;
 use super::names::{BaseIdentity, FolderName, Piece};
@@ -104,7 +104,7 @@ impl FileToArchive<'_> {
         })
     }
 
-    fn parse_last_archived(&self) -> Option<(FolderName, Piece)> {
+    pub fn parse_last_archived(&self) -> Option<(FolderName, Piece)> {
         let (folder, piece) = self.last_archived_object?.split_once('/')?;
         FolderName::parse(folder).zip(Piece::parse(piece))
     }
@@ -134,16 +134,21 @@ impl FileToArchive<'_> {
         let replica = self.replica;
         let summary = folder.last_known_piece().1;
         // A chain covers all bytes before it, so those need no comparison.
-        let chain_end = summary.state.as_ref().filter(|state| state.foreign.is_none());
-        let chain_end = chain_end.and_then(|state| Some(state.seal_and_tip.as_ref()?.offset));
-        let proved =
-            chain_end.filter(|end| *end <= replica.end).map_or(0, |end| end.saturating_sub(20));
-        let row = folder.file_pieces();
-        let unread =
-            &row[row.partition_point(|piece| piece.to <= proved.max(self.compared_to_offset))..];
-        let beyond = (last_piece.to > folder.end()).then_some(last_piece);
-        for piece in unread.iter().chain(beyond).take_while(|piece| piece.to <= replica.end) {
-            if !file_contains_piece(replica, piece)? {
+        let mut proved = 0;
+        if let Some(tip) = summary.covering_chain().filter(|tip| tip.offset <= replica.end) {
+            proved = tip.offset.saturating_sub(Chain::LEN as u64);
+            let chain = Chain::from_slice(&upload::read_file_range(replica, proved, tip.offset)?);
+            if chain != Chain::from_hex(&tip.chain) {
+                return Ok(Unproved);
+            }
+        }
+        let mut unread = folder.row_pieces(proved.max(self.compared_to_offset));
+        let mut beyond = (last_piece.to > folder.end()).then_some(*last_piece);
+        while let Some(piece) =
+            unread.next_piece().map_err(SourceError::from)?.or_else(|| beyond.take())
+            && piece.to <= replica.end
+        {
+            if !file_contains_piece(replica, &piece)? {
                 return Ok(Unproved);
             }
         }

@@ -1,25 +1,32 @@
 //! An archive in S3, or in another service with its protocol.
 
+mod errors;
+
 use std::collections::BTreeMap;
-use std::error::Error;
 use std::sync::Mutex;
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use futures_util::TryStreamExt;
 use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum};
+use object_store::list::{PaginatedListOptions, PaginatedListStore};
+use object_store::path::Error::{BadSegment, EmptySegment};
 use object_store::path::Path;
 use object_store::{
-    GetResult, ObjectStore, ObjectStoreExt, ObjectStoreScheme, Result as S3Result, RetryConfig,
+    GetResult, ListResult, ObjectStoreExt, ObjectStoreScheme, Result as S3Result, RetryConfig,
 };
 use packmaster_core::admin::render::shell::printable;
 use packmaster_core::replica::SourceError;
 use reqwest::Url;
 use tokio::runtime::{Builder, Runtime};
 
+pub use self::errors::Patience;
+use self::errors::{Failure, explain_s3_error};
 use super::encoding::ArchiveEncryptionKeys;
-use super::s3_settings::{AwsVariables, NO_KEYS_MESSAGE};
-use super::store::{OnObject, Store};
+use super::names::{PIECE_PREFIX, Piece};
+use super::s3_settings::AwsVariables;
+use super::store::{Cursor, PAGE_PIECES, Page, Store};
 use crate::system::lock;
 
 type Result<T, E = SourceError> = std::result::Result<T, E>;
@@ -30,9 +37,9 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// only after it could have been sent at this rate, in bytes per second.
 const UPLOAD_BYTES_PER_S_MIN: u64 = 32 << 10;
 /// About the length of one page of a listing, which arrives as a whole.
-const LISTING_PAGE_BYTES: u64 = 512 << 10;
-/// Greatest number of characters of the service's own message that an error quotes.
-const ERROR_DETAIL_CHARS_MAX: usize = 300;
+const LISTING_PAGE_BYTES: u64 = 256 << 10;
+/// The pause before a request is repeated. The library makes a few quick attempts in each.
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 const URL_FORMAT_HINT: &str =
     "write s3://BUCKET/PREFIX; to use a server other than AWS, set AWS_ENDPOINT";
@@ -49,6 +56,10 @@ pub struct S3Store {
     uses_instance_role: bool,
     proxy_env_var_name: Option<&'static str>,
     encryption_keys: ArchiveEncryptionKeys,
+    patience: Patience,
+    has_ever_answered: AtomicBool,
+    /// A request is being repeated, and none has succeeded since.
+    is_in_outage: AtomicBool,
 }
 
 /// The library's client, with what it was built from.
@@ -77,7 +88,11 @@ impl Client {
 }
 
 impl S3Store {
-    pub fn open(url: &Url, encryption_keys: ArchiveEncryptionKeys) -> Result<S3Store, String> {
+    pub fn open(
+        url: &Url,
+        encryption_keys: ArchiveEncryptionKeys,
+        patience: Patience,
+    ) -> Result<S3Store, String> {
         let is_bare = url.port().is_none() && url.query().is_none() && url.fragment().is_none();
         let key_prefix = match ObjectStoreScheme::parse(url) {
             Ok((ObjectStoreScheme::AmazonS3, prefix)) if is_bare => prefix,
@@ -112,6 +127,9 @@ impl S3Store {
             uses_instance_role,
             proxy_env_var_name,
             encryption_keys,
+            patience,
+            has_ever_answered: AtomicBool::new(false),
+            is_in_outage: AtomicBool::new(false),
         })
     }
 
@@ -135,12 +153,37 @@ impl S3Store {
         }
     }
 
-    /// Starts a GET request without reading the body. None if there is no such object.
-    fn begin_get(&self, folder: &str, name: &str) -> Result<Option<GetResult>> {
-        match self.block_on(0, self.client(false)?.get(&self.object_path(folder, name)))? {
-            Err(object_store::Error::NotFound { .. }) => Ok(None),
-            answer => answer.map(Some).map_err(|error| self.to_source_error(&error)),
+    /// Makes a request, and repeats it after errors that may pass.
+    fn request<T>(
+        &self,
+        needs_checksums: bool,
+        attempt: impl Fn(&AmazonS3) -> Result<T, Failure>,
+    ) -> Result<Result<T, Failure>> {
+        let mut first_failure = None;
+        loop {
+            let failure = match attempt(&self.client(needs_checksums)?) {
+                Ok(answer) => {
+                    self.has_ever_answered.store(true, Ordering::Relaxed);
+                    self.is_in_outage.store(false, Ordering::Relaxed);
+                    return Ok(Ok(answer));
+                }
+                Err(failure) => failure,
+            };
+            if !failure.may_pass(self.has_ever_answered.load(Ordering::Relaxed))
+                || first_failure.get_or_insert_with(Instant::now).elapsed() >= self.patience.limit
+            {
+                return Ok(Err(failure));
+            }
+            if !self.is_in_outage.swap(true, Ordering::Relaxed) {
+                (self.patience.on_outage)(&self.to_source_error(&failure).to_string());
+            }
+            std::thread::sleep(RETRY_PAUSE);
         }
+    }
+
+    /// Like `request`, where every error of the store is a failure.
+    fn request_or_fail<T>(&self, attempt: impl Fn(&AmazonS3) -> Result<T, Failure>) -> Result<T> {
+        self.request(false, attempt)?.map_err(|failure| self.to_source_error(&failure))
     }
 
     /// Waits for one step of a request. The timeout allows for `bytes` that are transferred without visible progress.
@@ -148,28 +191,27 @@ impl S3Store {
         &self,
         bytes: u64,
         step: impl Future<Output = S3Result<T>>,
-    ) -> Result<S3Result<T>> {
+    ) -> Result<T, Failure> {
         let limit = IDLE_TIMEOUT + Duration::from_secs(bytes / UPLOAD_BYTES_PER_S_MIN);
-        self.runtime.block_on(async { tokio::time::timeout(limit, step).await }).map_err(|_| {
-            let why = format!("the server has been silent for {} s", limit.as_secs());
-            SourceError::Lost(self.mention_proxy_in_error(why))
-        })
+        let answer = self.runtime.block_on(async { tokio::time::timeout(limit, step).await });
+        Ok(answer.map_err(|_| Failure::Silent(limit))??)
     }
 
-    /// Like `block_on`, where every error of the store is a failure.
-    fn block_on_or_fail<T>(
-        &self,
-        bytes: u64,
-        step: impl Future<Output = S3Result<T>>,
-    ) -> Result<T> {
-        self.block_on(bytes, step)?.map_err(|error| self.to_source_error(&error))
+    /// Starts a GET request without reading the body. None if there is no such object.
+    fn begin_get(&self, client: &AmazonS3, path: &Path) -> Result<Option<GetResult>, Failure> {
+        unless_not_found(self.block_on(0, client.get(path)))
     }
 
-    fn to_source_error(&self, error: &object_store::Error) -> SourceError {
+    fn to_source_error(&self, failure: &Failure) -> SourceError {
         use object_store::Error::{NotFound, PermissionDenied, Unauthenticated};
-        let why = self.mention_proxy_in_error(explain_s3_error(error, self.uses_instance_role));
-        match error {
-            NotFound { .. } | PermissionDenied { .. } | Unauthenticated { .. } => {
+        let why = self.mention_proxy_in_error(match failure {
+            Failure::Silent(limit) => {
+                format!("the server has been silent for {} s", limit.as_secs())
+            }
+            Failure::Failed(error) => explain_s3_error(error, self.uses_instance_role),
+        });
+        match failure {
+            Failure::Failed(NotFound { .. } | PermissionDenied { .. } | Unauthenticated { .. }) => {
                 SourceError::Refused(why)
             }
             _ => SourceError::Lost(why),
@@ -179,97 +221,102 @@ impl S3Store {
     fn object_path(&self, folder: &str, name: &str) -> Path {
         self.key_prefix.clone().join(folder).join(name)
     }
+
+    /// Lists one page of the names directly below `parent` that begin with `prefix`.
+    ///
+    /// The library fails a whole page for one key that is no valid path, but names that key. So the page is halved until
+    /// it ends before that key, or has only that key, which is then skipped.
+    fn list_page(
+        &self,
+        parent: &Path,
+        prefix: &str,
+        cursor: &Cursor,
+    ) -> Result<(ListResult, Option<Cursor>)> {
+        let parent = if parent.is_root() { String::new() } else { format!("{parent}/") };
+        let prefix = format!("{parent}{prefix}");
+        let mut options = PaginatedListOptions {
+            offset: (!cursor.after.is_empty()).then(|| format!("{parent}{}", cursor.after)),
+            delimiter: Some("/".into()),
+            page_token: cursor.token.clone(),
+            ..PaginatedListOptions::default()
+        };
+        let odd_key = loop {
+            let list = |client: &AmazonS3| {
+                self.block_on(
+                    LISTING_PAGE_BYTES,
+                    client.list_paginated(Some(&prefix), options.clone()),
+                )
+            };
+            let keys = options.max_keys.unwrap_or(PAGE_PIECES as usize);
+            match self.request(false, list)? {
+                Ok(page) => {
+                    let next = page.page_token.filter(|token| !token.is_empty());
+                    let next = next.map(|token| Cursor { token: Some(token), ..cursor.clone() });
+                    return Ok((page.result, next));
+                }
+                Err(Failure::Failed(object_store::Error::InvalidPath {
+                    source: BadSegment { path, .. } | EmptySegment { path },
+                })) if keys == 1 => break path,
+                Err(Failure::Failed(object_store::Error::InvalidPath { .. })) if keys > 1 => {
+                    options.max_keys = Some(keys / 2);
+                }
+                Err(failure) => return Err(self.to_source_error(&failure)),
+            }
+        };
+        // This also skips everything below that key.
+        let after = format!("{}{}", odd_key.trim_prefix(&parent), char::MAX);
+        if after <= cursor.after {
+            let why = format!("cannot list beyond the key {}: rename it", printable(&odd_key));
+            return Err(SourceError::Refused(why));
+        }
+        let (common_prefixes, objects, extensions) = Default::default();
+        Ok((ListResult { common_prefixes, objects, extensions }, Some(Cursor::after(after))))
+    }
 }
 
-/// The cause in plain words, if it is a usual one, and then the innermost error.
-fn explain_s3_error(error: &object_store::Error, asks_machine: bool) -> String {
-    let chain = std::iter::successors(Some(error as &dyn Error), |&error| error.source());
-    let mut texts: Vec<String> = chain.map(ToString::to_string).collect();
-    // The library keeps the types of these errors private.
-    let causes = [
-        (
-            "UnknownIssuer",
-            "the server's certificate is from an unknown CA: set AWS_CA_BUNDLE to a file with that CA's certificate",
-        ),
-        (
-            "No CA certificates",
-            "this host has no root certificates: install ca-certificates, or name a file in AWS_CA_BUNDLE",
-        ),
-        ("invalid peer certificate", "the server's certificate is not valid"),
-        ("InvalidAccessKeyId", "the server does not know the key in AWS_ACCESS_KEY_ID"),
-        (
-            "SignatureDoesNotMatch",
-            "the server refuses the signature: check AWS_SECRET_ACCESS_KEY and AWS_REGION",
-        ),
-        (
-            "InvalidObjectState",
-            "the object is in a storage class such as Glacier, and must be retrieved from that class first",
-        ),
-        (
-            "ExpiredToken",
-            "the keys have expired: put new ones into AWS_SHARED_CREDENTIALS_FILE, which needs no restart",
-        ),
-        ("NoSuchBucket", "the bucket does not exist: create it first"),
-        (
-            "AccessDenied",
-            "access is denied: the keys must be allowed to list, get and put objects, and also to delete objects if \
-             old folders are to be removed",
-        ),
-        ("edirect", "the bucket is in another region: set AWS_REGION"),
-        ("Connection refused", "cannot connect to the server: check AWS_ENDPOINT"),
-    ];
-    let all = texts.join("\n");
-    let known = causes.iter().find(|(sign, _)| all.contains(sign)).map(|(_, cause)| *cause);
-    let is_about_role = asks_machine && all.contains("/latest/");
-    let detail = printable(&texts.pop().unwrap_or_default());
-    let detail: String = detail.chars().take(ERROR_DETAIL_CHARS_MAX).collect();
-    match known {
-        _ if is_about_role => format!("{NO_KEYS_MESSAGE}, or give this machine a role ({detail})"),
-        Some(cause) => format!("{cause} ({detail})"),
-        None => detail,
+fn unless_not_found<T>(answer: Result<T, Failure>) -> Result<Option<T>, Failure> {
+    match answer {
+        Err(Failure::Failed(object_store::Error::NotFound { .. })) => Ok(None),
+        answer => answer.map(Some),
     }
 }
 
 impl Store for S3Store {
-    fn list(&self, folder: Option<&str>, found: OnObject<'_>) -> Result<()> {
-        let prefix = folder
-            .map_or_else(|| self.key_prefix.clone(), |folder| self.key_prefix.clone().join(folder));
-        let mut objects =
-            self.client(false)?.list(Some(&prefix).filter(|path| !path.as_ref().is_empty()));
-        let mut unseen = 0;
-        while let Some(object) = self.block_on_or_fail(unseen, objects.try_next())? {
-            let parts: Vec<_> =
-                object.location.prefix_match(&self.key_prefix).into_iter().flatten().collect();
-            // Deeper objects belong to other archives.
-            if let [folder, name] = &parts[..] {
-                found(folder.as_ref(), name.as_ref());
-            }
-            unseen = LISTING_PAGE_BYTES;
-        }
-        Ok(())
+    fn list_folders(&self, prefix: &str, cursor: &Cursor) -> Result<Page<String>> {
+        let (listed, next) = self.list_page(&self.key_prefix, prefix, cursor)?;
+        let names = listed.common_prefixes.iter().filter_map(Path::filename);
+        Ok(Page { items: names.map(str::to_owned).collect(), next })
+    }
+
+    fn list_pieces(&self, folder: &str, cursor: &Cursor) -> Result<Page<Piece>> {
+        let folder = self.key_prefix.clone().join(folder);
+        let (listed, next) = self.list_page(&folder, PIECE_PREFIX, cursor)?;
+        let names = listed.objects.iter().filter_map(|object| object.location.filename());
+        Ok(Page { items: names.filter_map(Piece::parse).collect(), next })
     }
 
     fn get(&self, folder: &str, name: &str) -> Result<Option<Bytes>> {
-        let Some(mut chunks) = self.begin_get(folder, name)?.map(GetResult::into_stream) else {
-            return Ok(None);
-        };
-        let mut bytes = BytesMut::new();
-        while let Some(chunk) = self.block_on_or_fail(0, chunks.try_next())? {
-            bytes.extend_from_slice(&chunk);
-        }
-        Ok(Some(bytes.freeze()))
+        let path = self.object_path(folder, name);
+        self.request_or_fail(|client| {
+            let Some(begun) = self.begin_get(client, &path)? else { return Ok(None) };
+            let (mut chunks, mut bytes) = (begun.into_stream(), BytesMut::new());
+            while let Some(chunk) = self.block_on(0, chunks.try_next())? {
+                bytes.extend_from_slice(&chunk);
+            }
+            Ok(Some(bytes.freeze()))
+        })
     }
 
     /// Uses GET without reading the body, because HEAD would succeed for an object in Glacier.
     fn is_readable(&self, folder: &str, name: &str) -> Result<bool> {
-        Ok(self.begin_get(folder, name)?.is_some())
+        let path = self.object_path(folder, name);
+        self.request_or_fail(|client| Ok(self.begin_get(client, &path)?.is_some()))
     }
 
     fn remove(&self, folder: &str, name: &str) -> Result<()> {
-        match self.block_on(0, self.client(false)?.delete(&self.object_path(folder, name)))? {
-            Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
-            Err(error) => Err(self.to_source_error(&error)),
-        }
+        let path = self.object_path(folder, name);
+        self.request_or_fail(|client| unless_not_found(self.block_on(0, client.delete(&path))))?;
+        Ok(())
     }
 
     fn encryption_keys(&self) -> &ArchiveEncryptionKeys {
@@ -279,16 +326,15 @@ impl Store for S3Store {
     fn put(&self, folder: &str, name: &str, bytes: Bytes) -> Result<()> {
         let path = self.object_path(folder, name);
         let len = bytes.len() as u64;
-        let send = |with_checksum| {
-            self.block_on(len, self.client(with_checksum)?.put(&path, bytes.clone().into()))
-        };
-        let mut put = send(false)?;
+        let send = |client: &AmazonS3| self.block_on(len, client.put(&path, bytes.clone().into()));
+        let mut put = self.request(false, send)?;
         // The library keeps the store's error code in the text only.
-        let refusal = put.as_ref().err().map(|error| error.to_string().to_ascii_lowercase());
         let signs = ["content-md5", "contentmd5", "x-amz-checksum"];
-        if refusal.is_some_and(|text| signs.iter().any(|sign| text.contains(sign))) {
-            put = send(true)?;
+        if let Err(Failure::Failed(error)) = &put
+            && signs.iter().any(|sign| error.to_string().to_ascii_lowercase().contains(sign))
+        {
+            put = self.request(true, send)?;
         }
-        put.map(drop).map_err(|error| self.to_source_error(&error))
+        put.map(drop).map_err(|failure| self.to_source_error(&failure))
     }
 }

@@ -9,16 +9,40 @@ use reqwest::Url;
 
 use super::directory::DirectoryStore;
 use super::encoding::ArchiveEncryptionKeys;
-use super::s3::S3Store;
+use super::names::Piece;
+use super::s3::{Patience, S3Store};
 use crate::disk::destination::check_local_path;
 
-/// Receives the folder and the name of a listed object.
-pub type OnObject<'a> = &'a mut dyn FnMut(&str, &str);
+/// The pieces in a page of S3. It is the unit in which the cost of a listing is counted.
+pub const PAGE_PIECES: u64 = 1000;
+
+/// Where a listing continues.
+#[derive(Clone, Debug, Default)]
+pub struct Cursor {
+    /// Only greater names are listed.
+    pub after: String,
+    /// From the page before, if the store gives such tokens.
+    pub token: Option<String>,
+}
+
+impl Cursor {
+    pub fn after(name: String) -> Cursor {
+        Cursor { after: name, token: None }
+    }
+}
+
+/// A part of a listing, in the order of the names. A page that is not the last may be empty.
+pub struct Page<T> {
+    pub items: Vec<T>,
+    pub next: Option<Cursor>,
+}
 
 /// Stores objects by folder and name. Calls block, and several threads may make them at once.
 pub trait Store: Send + Sync {
-    /// Calls `found` with folder and name of each object in this folder, or in any folder directly below the root.
-    fn list(&self, folder: Option<&str>, found: OnObject<'_>) -> Result<(), SourceError>;
+    /// Lists the folders directly below the root whose names begin with `prefix`. A folder may have no objects.
+    fn list_folders(&self, prefix: &str, cursor: &Cursor) -> Result<Page<String>, SourceError>;
+    /// Lists the objects of a folder that are named like pieces.
+    fn list_pieces(&self, folder: &str, cursor: &Cursor) -> Result<Page<Piece>, SourceError>;
     /// Reads an object. None if there is no such object.
     fn get(&self, folder: &str, name: &str) -> Result<Option<Bytes>, SourceError>;
     /// Whether an object exists and can be read.
@@ -62,6 +86,7 @@ pub fn open(
     place: &str,
     writes: bool,
     keys: ArchiveEncryptionKeys,
+    patience: Patience,
 ) -> Result<Arc<dyn Store>, SourceError> {
     let refused = |why: &dyn std::fmt::Display| SourceError::Refused(format!("{place}: {why}"));
     let path = match &parse_url(place) {
@@ -69,7 +94,7 @@ pub fn open(
             url.to_file_path().map_err(|()| refused(&"write a local directory as file:///PATH"))?
         }
         Some(url) if matches!(url.scheme(), "s3" | "s3a" | "https") => {
-            return Ok(Arc::new(S3Store::open(url, keys).map_err(|why| refused(&why))?));
+            return Ok(Arc::new(S3Store::open(url, keys, patience).map_err(|why| refused(&why))?));
         }
         None if place.to_ascii_lowercase().starts_with("s3:") => {
             return Err(refused(&"write a place in S3 as s3://BUCKET/PREFIX, with two slashes"));

@@ -1,7 +1,7 @@
 //! A store in memory, a database that commits, packs and is rolled back, and standbys that archive it.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
+use std::ops::{Bound, Range};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
@@ -17,9 +17,11 @@ use packmaster_core::storage::mem::MemDisk;
 use packmaster_core::types::{Chain, CommitId, Epoch, Generation, Oid, Seq};
 use sha1::{Digest, Sha1};
 
+use super::audit::Audit;
 use super::encoding::ArchiveEncryptionKeys;
+use super::names::Piece;
 use super::reader::{Reader, RestoreError, RestorePoint, restore};
-use super::store::Store;
+use super::store::{Cursor, PAGE_PIECES, Page, Store};
 use super::writer::{ArchiveUpdateRequest, UpToDateAt, WriteError, WriteOutcome, Writer};
 
 type Result<T, E = SourceError> = std::result::Result<T, E>;
@@ -35,7 +37,10 @@ pub(crate) struct MemStore {
     objects: Mutex<Objects>,
     /// What happens after this many more writes.
     event: Mutex<Option<(usize, Event)>>,
-    pub listings: Mutex<usize>,
+    pub listed_page_count: Mutex<usize>,
+    /// None: as many as in S3.
+    pub folders_per_page: Option<usize>,
+    pub pieces_per_page: Option<usize>,
     keys: ArchiveEncryptionKeys,
 }
 
@@ -63,6 +68,23 @@ impl MemStore {
             keys,
             ..MemStore::default()
         })
+    }
+
+    fn page<T>(
+        &self,
+        mut names: impl Iterator<Item = String>,
+        size: Option<usize>,
+        parse: impl Fn(String) -> Option<T>,
+    ) -> Page<T> {
+        *self.listed_page_count.lock().unwrap() += 1;
+        let listed = Vec::from_iter(names.by_ref().take(size.unwrap_or(PAGE_PIECES as usize)));
+        let next = names.next().and(listed.last().cloned()).map(Cursor::after);
+        Page { items: listed.into_iter().filter_map(parse).collect(), next }
+    }
+
+    /// An empty store whose listings have this many folders or pieces in a page.
+    pub fn with_pages_of(size: Option<usize>) -> MemStore {
+        MemStore { folders_per_page: size, pieces_per_page: size, ..MemStore::default() }
     }
 
     pub fn plan(&self, event: Option<(usize, Event)>) {
@@ -93,14 +115,19 @@ impl MemStore {
 }
 
 impl Store for MemStore {
-    fn list(&self, only: Option<&str>, found: &mut dyn FnMut(&str, &str)) -> Result<()> {
-        *self.listings.lock().unwrap() += usize::from(only.is_none());
-        for (folder, name) in self.objects().keys() {
-            if only.is_none_or(|only| only == folder) {
-                found(folder, name);
-            }
-        }
-        Ok(())
+    fn list_folders(&self, prefix: &str, cursor: &Cursor) -> Result<Page<String>> {
+        let mut folders = Vec::from_iter(self.objects().keys().map(|(folder, _)| folder.clone()));
+        folders.dedup();
+        let folders = folders.into_iter().filter(|name| name.starts_with(prefix));
+        Ok(self.page(folders.filter(|name| *name > cursor.after), self.folders_per_page, Some))
+    }
+
+    fn list_pieces(&self, folder: &str, cursor: &Cursor) -> Result<Page<Piece>> {
+        let objects = self.objects();
+        let after = Bound::Excluded((folder.to_owned(), cursor.after.clone()));
+        let keys = objects.range((after, Bound::Unbounded)).map(|(key, _)| key);
+        let names = keys.take_while(|key| key.0 == folder && key.1.starts_with('0'));
+        Ok(self.page(names.map(|key| key.1.clone()), self.pieces_per_page, |it| Piece::parse(&it)))
     }
 
     fn get(&self, folder: &str, name: &str) -> Result<Option<Bytes>> {
@@ -365,6 +392,12 @@ impl Standby {
             is_file_replaced: false,
         });
         true
+    }
+
+    /// Lists the newest folder, as the background does. Returns whether the next update has something to act on.
+    pub fn audit(&mut self) -> bool {
+        let store: Arc<dyn Store> = self.store.clone();
+        self.writer.accept_audit(Audit::of_newest_folder(&store).unwrap())
     }
 
     pub fn may_prune(&self) -> bool {

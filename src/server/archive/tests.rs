@@ -1,6 +1,7 @@
 //! Single stories of writers and restores. `property_tests` mixes them at random.
 
 mod health;
+mod old;
 mod property;
 
 use std::assert_matches;
@@ -239,21 +240,6 @@ fn an_interrupted_first_upload_is_continued() {
     site.store.plan(None);
     let added = site.standby.run(&site.database.source(1), 0).unwrap();
     assert_eq!(added as usize, site.database.bytes().len() - 5 * 300);
-}
-
-#[test]
-fn a_large_archive_is_listed_rarely_and_still_mended() {
-    let mut site = Site::new(Flavor::Cluster, 0);
-    (0..60).for_each(|_| site.commit());
-    site.standby = Standby::new(&site.store, 4);
-    site.commit_and_archive();
-    site.commit_and_archive();
-    let (pages, before) = (site.keys().len().div_ceil(1000), *site.store.listings.lock().unwrap());
-    assert!(pages > 2);
-    site.store.objects().pop_first();
-    (0..pages).for_each(|_| site.commit_and_archive());
-    assert_eq!(*site.store.listings.lock().unwrap(), before + 1);
-    assert_eq!(site.value(None), Ok(site.now_us));
 }
 
 #[test]

@@ -3,7 +3,6 @@
 //! The file is read twice. A scan first verifies all new bytes by their chain, and names the pieces. Each piece is then
 //! read again, compared with its name, written and read back.
 
-use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -95,8 +94,8 @@ pub fn read_file_range(replica: &ReplicaFile, from: u64, to: u64) -> Result<Vec<
 pub struct Upload<'a> {
     pub store: &'a dyn Store,
     pub folder: &'a FolderName,
-    /// The pieces that the folder already lists. An intact one is not written again.
-    pub existing_pieces: &'a BTreeSet<Piece>,
+    /// An interrupted upload may have written some of the pieces. An intact one is not written again.
+    pub may_have_pieces: bool,
     pub parallel_uploads: usize,
     /// As in `Writer`.
     pub uploaded_offset: &'a AtomicU64,
@@ -144,8 +143,10 @@ impl Upload<'_> {
         piece: &Piece,
         summary: &PieceSummary,
     ) -> Result<u64> {
-        if self.existing_pieces.contains(piece)
-            && split_off_store_error(get_piece(self.store, self.folder, piece))?.is_ok()
+        // An interrupted upload may have used other keys.
+        if self.may_have_pieces
+            && split_off_store_error(get_piece(self.store, self.folder, piece))?
+                .is_ok_and(|(there, _)| there.recipients == summary.recipients)
         {
             return Ok(0);
         }

@@ -9,7 +9,7 @@ use packmaster_proto::control::ArchiveVerification;
 use super::folder::Folder;
 use super::health::{ArchiveHealthTracker, InspectedListing};
 use super::names::{FolderName, Piece};
-use super::object::{ObjectError, get_piece};
+use super::object::{ObjectError, ObjectResult, get_piece};
 use super::store::Store;
 
 const DAY_US: u64 = 86_400_000_000;
@@ -50,13 +50,15 @@ impl ArchiveHealthTracker {
         every_us < DAY_US || is_first || pass.bytes_left > 0 && pass.requests_left > 0
     }
 
-    /// Continues the pass until it ends, finds a bad piece, or has used up the budget.
+    /// Continues the pass until it ends, finds a bad piece, has used up the budget, or `should_pause` says so. A bad
+    /// piece of the newest folder is dropped from `review`, so that its `audit` has the writer repair it.
     pub(crate) fn continue_verification(
         &self,
         store: &dyn Store,
-        review: &InspectedListing,
+        review: &mut InspectedListing,
         every_us: u64,
         now_us: u64,
+        should_pause: &dyn Fn() -> bool,
     ) -> Result<(), SourceError> {
         let (position, offset) = self.with_verification_state(|pass| {
             // Damage that stays must not keep the newer folders from being verified again.
@@ -70,20 +72,34 @@ impl ArchiveHealthTracker {
             }
             (FolderName::parse(&pass.folder), pass.offset)
         });
+        let mut has_read = false;
         let is_left = |folder: &&Folder| position.as_ref().is_none_or(|at| folder.name <= *at);
         for folder in review.listing.folders.iter().rev().filter(is_left) {
             let from = if position.as_ref() == Some(&folder.name) { offset } else { 0 };
-            for piece in folder.file_pieces().iter().filter(|piece| piece.to > from) {
+            let mut pieces = folder.row_pieces(from);
+            while let Some(piece) = pieces.next_piece()? {
                 self.with_verification_state(|pass| {
                     pass.folder = folder.name.to_string();
                     pass.offset = piece.from;
                 });
-                if !self.refill_and_check_budget(every_us, now_us)
-                    || !self.verify_piece(store, &folder.name, piece)?
+                let may_go_on =
+                    self.refill_and_check_budget(every_us, now_us) && !(has_read && should_pause());
+                has_read = true;
+                match may_go_on
+                    .then(|| self.verify_piece(store, &folder.name, &piece))
+                    .transpose()?
                 {
-                    self.record_oldest_restorable(review);
-                    return Ok(());
+                    Some(Ok(())) => continue,
+                    Some(Err(ObjectError::Store(_))) | None => {}
+                    Some(Err(why)) => {
+                        let name = folder.name.clone();
+                        let newest = review.listing.folders.last_mut().filter(|it| it.name == name);
+                        newest
+                            .map_or(Ok(()), |newest| newest.drop_piece(piece, why.to_string()))?;
+                    }
                 }
+                self.record_oldest_restorable(review);
+                return Ok(());
             }
             self.with_verification_state(|pass| {
                 // A pass that resumed within this folder has not read the damage that a probe found at its beginning.
@@ -112,24 +128,33 @@ impl ArchiveHealthTracker {
         Ok(())
     }
 
-    /// Reads a piece, charges it to the budget, and returns whether it is intact.
+    /// Reads a piece, charges it to the budget, and records its damage. The inner error of the store is a refusal.
     fn verify_piece(
         &self,
         store: &dyn Store,
         folder: &FolderName,
         piece: &Piece,
-    ) -> Result<bool, SourceError> {
+    ) -> Result<ObjectResult<()>, SourceError> {
         self.with_verification_state(|pass| {
             pass.bytes_left = pass.bytes_left.saturating_sub(piece.len());
             pass.requests_left = pass.requests_left.saturating_sub(1);
         });
-        let why = match get_piece(store, folder, piece) {
-            Ok(_) => return Ok(true),
-            Err(ObjectError::Store(SourceError::Refused(why))) => format!("cannot be read: {why}"),
-            Err(ObjectError::Store(error)) => return Err(error),
-            Err(why) => why.to_string(),
+        let Err(error) = get_piece(store, folder, piece) else {
+            self.with_verification_state(|pass| {
+                let covers_fault = (piece.from..piece.to).contains(&pass.fault_offset);
+                if covers_fault && pass.fault_folder == folder.as_str() {
+                    pass.fault.clear();
+                    pass.fault_folder.clear();
+                }
+            });
+            return Ok(Ok(()));
+        };
+        let why = match &error {
+            ObjectError::Store(SourceError::Refused(why)) => format!("cannot be read: {why}"),
+            ObjectError::Store(error) => return Err(error.clone()),
+            why => why.to_string(),
         };
         self.note_damage(folder.as_str(), piece.from, &format!("{folder}/{piece} {why}"));
-        Ok(false)
+        Ok(Err(error))
     }
 }

@@ -2,8 +2,13 @@
 //!
 //! Writers need no lock. Pieces are named by their content, so two writers of one history at worst store some bytes
 //! twice. A writer removes nothing, and only a folder's head is replaced.
+//!
+//! An update finds out where the archive ends (`looking`), decides whether the file continues it, and writes
+//! (`folders`). `pruning` is for `replicate`.
 
 mod folders;
+mod looking;
+mod pruning;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,15 +16,17 @@ use std::sync::atomic::AtomicU64;
 use std::time::Instant;
 
 use crate::system::wall_us;
-use packmaster_core::clock::{ClockJumpFilter, START_GRACE_US};
-use packmaster_core::replica::{Origin, ReplicaError, ReplicaFile, SourceError};
+use packmaster_core::clock::ClockJumpFilter;
+use packmaster_core::replica::{ReplicaError, ReplicaFile, SourceError};
 use packmaster_core::storage::DiskFile;
-use packmaster_core::types::{Epoch, Now};
+use packmaster_core::types::Epoch;
 
+pub use self::pruning::PruneJob;
+use super::audit::Audit;
 use super::bound_store::BoundStore;
 use super::folder::{Folder, FolderRecipients};
 use super::names::{BaseIdentity, FolderName, Piece};
-use super::object::{self, PieceSummary, SealAndChainTip};
+use super::object::{PieceSummary, SealAndChainTip};
 use super::place::WriterPlace;
 use super::proof::ArchiveProof;
 use super::relation::FileToFolderRelation::{Continues, Follows, GivenUp, Older, Unproved};
@@ -32,8 +39,6 @@ type Result<T, E = SourceError> = std::result::Result<T, E>;
 
 const PIECE_BYTES: u64 = 4 << 20;
 const PARALLEL_UPLOADS: usize = 4;
-/// Objects in one page of a listing. Listings are spaced so that each update costs about one page on average.
-const LISTING_PAGE_OBJECTS: usize = 1000;
 
 /// A file to archive, and what is known about its source.
 #[derive(Clone)]
@@ -154,11 +159,16 @@ pub struct Writer {
     archive_end_at_start_us: Option<u64>,
     /// For `prune`: the clock, and the zero of its monotonic time.
     prune_clock: Option<(ClockJumpFilter, Instant)>,
+    /// What the last full listing has found, until an update has succeeded.
+    audit: Option<Audit>,
+    /// When lost objects were last written again.
+    mended_at: Option<Instant>,
+    /// The last successful update has not listed all of the newest folder, or not the names of all folders.
+    is_large: bool,
     /// The known state of the archive. If None, the next update lists the archive.
     cached_listing: Option<ArchiveListing>,
     /// The time at which the archive had everything in `cached_listing`.
     listed_at: Instant,
-    updates_since_listing: usize,
     was_last_update_undecided: bool,
     has_last_update_failed: bool,
     proof: Option<ArchiveProof>,
@@ -203,9 +213,11 @@ impl Writer {
             foreign_end: None,
             archive_end_at_start_us: None,
             prune_clock: None,
+            audit: None,
+            mended_at: None,
+            is_large: false,
             cached_listing: None,
             listed_at: Instant::now(),
-            updates_since_listing: 0,
             was_last_update_undecided: false,
             has_last_update_failed: false,
             proof: None,
@@ -226,12 +238,6 @@ impl Writer {
         self.last_archived_piece.as_ref().map(|last| (last.folder.to_string(), last.piece.to))
     }
 
-    /// The number of objects before the newest folder at the last listing; None if a new listing is due.
-    pub(crate) fn older_object_count(&self) -> Option<usize> {
-        let (_, older) = self.cached_listing.as_ref()?.folders.split_last()?;
-        Some(older.iter().map(Folder::object_count).sum())
-    }
-
     /// Whether the last comparison has shown that the file may continue the archive, even if its upload then failed.
     /// Nothing may be removed otherwise: the archive may be another database's, or have a newer history than the file.
     pub fn may_prune(&self) -> bool {
@@ -241,72 +247,6 @@ impl Writer {
     /// The archive for which `may_prune` holds.
     pub fn proof(&self) -> Option<ArchiveProof> {
         self.proof.clone()
-    }
-
-    /// Turns to the directory that is at the archive's path now. Nothing is known about another one than before.
-    fn bind_to_present_directory(&mut self) {
-        if self.bound_store.bind_to_present() {
-            self.cached_listing = None;
-            self.proof = None;
-        }
-    }
-
-    /// Why a directory that has appeared at the archive's path is not the archive that this writer has written.
-    fn why_directory_is_foreign(&self, listing: &ArchiveListing) -> Option<String> {
-        let ArchivedPiece { folder, piece, .. } = self.last_archived_piece.as_ref()?;
-        // Another writer of this database may have gone on, and pruned that folder.
-        let is_pruned = listing.folders.first().is_some_and(|oldest| {
-            oldest.name > *folder && oldest.name.database_id == folder.database_id
-        });
-        let is_own = is_pruned || listing.has(folder, Some(*piece));
-        (!is_own && self.bound_store.is_in_new_directory()).then(|| {
-            format!("another directory is at its path, without what was last written to {folder}")
-        })
-    }
-
-    /// Removes what no restore within `keep_us` needs, for a writer that has only its own clock. The clock is trusted
-    /// only as far as the times in the archive and that of the newest commit, `last_us`, confirm it.
-    pub fn prune(&mut self, keep_us: u64, last_us: u64) -> Result<(), ReplicaError> {
-        let mut now = Now { mono_us: 0, wall_us: wall_us() };
-        let first_seen_us = self.archive_end_at_start_us.unwrap_or(0);
-        let (filter, zero) = self.prune_clock.get_or_insert_with(|| {
-            (ClockJumpFilter::at_process_start(now, first_seen_us), Instant::now())
-        });
-        now.mono_us = zero.elapsed().as_micros() as u64;
-        filter.observe(now);
-        let ages_us = filter.wall_us_for_ages(now).min(last_us.saturating_add(START_GRACE_US));
-        let removed = super::prune::prune(&self.store, ages_us.saturating_sub(keep_us))?;
-        if ages_us < now.wall_us
-            && super::prune::has_expired_folder(&self.store, now.wall_us.saturating_sub(keep_us))?
-        {
-            self.pending_messages.push(format!(
-                "some folders stay for now: only this host's clock shows them as expired, and no commit or earlier \
-                 update confirms a time after {}",
-                words::format_time(ages_us)
-            ));
-        }
-        if let Some((folders, first)) = removed {
-            self.cached_listing = None;
-            let first = words::point(first);
-            self.pending_messages
-                .push(format!("removed old folders: {folders}; it now begins with {first}"));
-        }
-        Ok(())
-    }
-
-    /// The generation and seq at which the archive ends; None unless it belongs to the cluster with this origin.
-    pub(crate) fn last_generation_and_seq(
-        &mut self,
-        origin: Option<Origin>,
-    ) -> Result<Option<(u64, u64)>> {
-        self.bind_to_present_directory();
-        let mut listing = ArchiveListing::from_store(&self.store)?;
-        let Some(newest) = listing.folders.last_mut() else { return Ok(None) };
-        newest.load_head_and_pieces()?;
-        let summary = newest.summary();
-        let is_ours = summary.origin == origin.map(|origin| origin.to_string());
-        let end = summary.chain_tip().map(|last| (last.generation, last.seq));
-        Ok(if is_ours { end } else { None })
     }
 
     pub fn take_user_messages(&mut self) -> Vec<String> {
@@ -330,55 +270,14 @@ impl Writer {
         written
     }
 
-    /// The present state of the archive or, after an undecided update, the state that this update saw.
-    fn current_listing(
-        &mut self,
-        update: &ArchiveUpdateRequest,
-    ) -> Result<ArchiveListing, WriteError> {
-        self.updates_since_listing += 1;
-        if let Some(mut listing) = self.cached_listing.take() {
-            let is_later =
-                update.up_to_date_at.is_some_and(|current| current.instant > self.listed_at);
-            if self.was_last_update_undecided && is_later {
-                return Ok(listing);
-            }
-            let is_due = self.updates_since_listing * LISTING_PAGE_OBJECTS >= listing.object_count;
-            let may_refresh = !is_due && !self.was_last_update_undecided;
-            if may_refresh && refresh_listing_from_head(&mut listing)? {
-                self.listed_at = Instant::now();
-                return Ok(listing);
-            }
-        }
-        let mut listing = ArchiveListing::from_store(&self.store)?;
-        if let Some(newest) = listing.folders.last_mut() {
-            newest.load_head_and_pieces()?;
-            if self.must_verify_all_pieces {
-                newest.verify_all_pieces()?
-            } else {
-                newest.verify_pieces_after_head()?
-            }
-        }
-        self.listed_at = Instant::now();
-        self.updates_since_listing = 0;
-        let summary = listing.folders.last().map(|newest| newest.last_known_piece().1);
-        let last_us = summary.and_then(PieceSummary::last_transaction).map(|last| last.time_us);
-        let current_us = summary.and_then(|summary| summary.current_us);
-        self.archive_end_at_start_us.get_or_insert(current_us.max(last_us).unwrap_or(0));
-        Ok(listing)
-    }
-
     fn update_from_listing(
         &mut self,
-        listing: ArchiveListing,
+        mut listing: ArchiveListing,
         update: &ArchiveUpdateRequest,
         idle_us: u64,
     ) -> Result<WriteOutcome, WriteError> {
         self.proof = None;
-        let expected = self.expected_end.as_ref();
-        let not_reached = expected.and_then(|expected| expected.why_not_reached(&listing));
-        if let Some(why) = not_reached.or_else(|| self.why_directory_is_foreign(&listing)) {
-            return Err(WriteError::Missing(why));
-        }
+        self.check_is_expected_archive(&listing)?;
         let replica = &update.replica;
         let base = self.base_of(replica)?;
         let archived = self.last_archived_object().filter(|(copy, _)| *copy == replica.copy);
@@ -390,10 +289,11 @@ impl Writer {
             compared_to_offset: 0,
             has_rival: listing.folders.last().is_some_and(|newest| self.may_be_of_rival(newest)),
         };
-        let Some(newest) = listing.folders.last() else {
+        let Some(newest) = listing.folders.last_mut() else {
             return self.start_archive(listing, &file, update);
         };
-        file.compared_to_offset = self.compared_to_offset(newest);
+        file.compared_to_offset = self.load_uncompared_pieces(newest, &file)?;
+        let newest = &listing.folders[listing.folders.len() - 1];
         let summary = newest.last_known_piece().1;
         self.check_stays_encrypted(summary)?;
         let origins = replica.origin.map(|origin| origin.to_string()).zip(summary.origin.clone());
@@ -509,13 +409,6 @@ impl Writer {
         self.write_new_folder(listing, name, update)
     }
 
-    /// The offset up to which an earlier update has compared the present file with `newest`.
-    fn compared_to_offset(&self, newest: &Folder) -> u64 {
-        let Some(ArchivedPiece { folder, piece, .. }) = &self.last_archived_piece else { return 0 };
-        let is_there = *folder == newest.name && newest.file_pieces().binary_search(piece).is_ok();
-        if self.is_last_file_compared && is_there { piece.to } else { 0 }
-    }
-
     fn check_not_on_hold(&self) -> Result<()> {
         let why = "nothing is written while the node is missing commits";
         if self.is_on_hold { Err(SourceError::Refused(why.to_owned())) } else { Ok(()) }
@@ -555,45 +448,28 @@ impl Writer {
         let names = update.cluster.as_ref().zip(summary.cluster.as_ref());
         let is_unknown =
             newest.name.is_version_1() || last_piece.is_none() || listing.tie().is_some();
-        let folders = &listing.folders;
+        if is_unknown || names.is_some_and(|(ours, theirs)| ours == theirs) {
+            return Ok(true);
+        }
+        let folders = ArchiveListing::from_store(&self.store)?.folders;
         let is_listed = |name: &str| folders.iter().any(|old| name.starts_with(old.name.as_str()));
         let was_here =
             self.last_archived_piece.is_some() || file.last_archived_object.is_some_and(is_listed);
-        if is_unknown || names.map_or(was_here, |(ours, theirs)| ours == theirs) {
+        if names.is_none() && was_here {
             return Ok(true);
         }
         // All databases that began empty have the same base. Clusters differ from their first transaction on.
         let mut length = [0; 8];
         file.replica.file.read_at(8, &mut length)?;
-        for folder in listing.folders.iter().filter(|folder| folder.name.base == *file.base) {
-            let first = folder.pieces.first().filter(|piece| piece.from == 0);
+        for folder in folders.iter().filter(|folder| folder.name.base == *file.base) {
+            let first = folder.list_pieces(0).peek()?.filter(|piece| piece.from == 0);
             let has_first =
-                first.map(|piece| file_contains_piece(file.replica, piece)).transpose()?;
+                first.map(|piece| file_contains_piece(file.replica, &piece)).transpose()?;
             if names.is_none() || length != [0; 8] || has_first == Some(true) {
                 return Ok(true);
             }
         }
         Ok(false)
-    }
-}
-
-/// Updates the listing of a large archive from its newest head. Returns false if it must be listed again.
-fn refresh_listing_from_head(listing: &mut ArchiveListing) -> Result<bool> {
-    let Some(folder) = listing.folders.last_mut() else { return Ok(false) };
-    let head = folder.read_head()?;
-    let Err(object::ObjectError::Missing) = folder.read_next_link()? else { return Ok(false) };
-    let Ok(head) = head else { return Ok(false) };
-    match Piece::parse(&head.last_piece_name) {
-        Some(piece) if folder.file_pieces().last() == Some(&piece) => Ok(true),
-        // Another writer has appended. The chain in its head covers the pieces in between.
-        Some(piece)
-            if piece.to > folder.end()
-                && head.summary.chain_tip().is_some_and(|last| last.offset == piece.to) =>
-        {
-            folder.extend(&[piece], head.summary.clone(), Some(head));
-            Ok(true)
-        }
-        _ => Ok(false),
     }
 }
 

@@ -7,7 +7,7 @@ use anyhow::{Result, bail, ensure};
 use packmaster_core::admin::model::Status;
 use packmaster_core::admin::render::shell::quoted;
 use packmaster_core::control::{ARCHIVE_URL, check_setting};
-use packmaster_server::archive::{ArchiveEncryptionKeys, open};
+use packmaster_server::archive::{ArchiveEncryptionKeys, Patience, open};
 
 use super::check::Time;
 use super::clients::monotonic_now_ns;
@@ -43,7 +43,7 @@ impl ArchiveLocations {
             "--archive needs s3://BUCKET/PREFIX. Without it, the archive is in the drill's directory"
         );
         let root = format!("{url}/drill-{}-{:08x}", file_name_timestamp(), fastrand::u32(..));
-        open(&root, true, ArchiveEncryptionKeys::default())?;
+        open(&root, true, ArchiveEncryptionKeys::default(), Patience::NONE)?;
         Ok(ArchiveLocations { root, cluster_count: 0 })
     }
 

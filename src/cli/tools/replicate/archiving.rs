@@ -1,28 +1,28 @@
 //! Runs the archive's writer for a replica: once, or on a thread of its own beside a follower.
 
-use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use anyhow::{anyhow, ensure};
 use indicatif::HumanBytes;
-use packmaster_core::replica::{Provenance, Replica, ReplicaError, ReplicaFile};
+use packmaster_core::replica::{Provenance, Replica, ReplicaError, ReplicaFile, SourceError};
 use packmaster_server::archive::WriterPlace;
-use packmaster_server::disk::last::LastTransaction;
 use packmaster_server::errln;
-use packmaster_server::system::lock;
+use packmaster_server::system::{lock, parent};
 
-use super::Failure;
 use super::gain::{Advance, falling_behind_text};
 use super::lag::SharedLagMetrics;
+use super::upkeep::ArchiveUpkeep;
 use super::waiting::{ArchiveQueue, ArchiverWakeReason, NextUpload};
+use super::{Args, Failure};
 use crate::tools::archive::{
-    self, ArchiveEncryptionKeys, ArchiveUpdateRequest, UpToDateAt, WriteError, WriteOutcome, Writer,
+    self, ArchiveEncryptionKeys, ArchiveUpdateRequest, Patience, UpToDateAt, WriteError,
+    WriteOutcome, Writer,
 };
 
 /// While nobody commits, the archive records at this interval that it is still current.
 const IDLE_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(60);
-const PRUNE_INTERVAL: Duration = Duration::from_secs(3600);
 /// A failed update is repeated after this time at most.
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
 /// Delay before an update is repeated after `WriteOutcome::Undecided`. By then, `--follow` has asked its source again.
@@ -40,9 +40,9 @@ pub struct Archiver {
     archived_replica_copy: Option<u64>,
     shared_handle: ArchiverHandle,
     unreported_added_bytes: u64,
-    /// How far back restores must reach; None: nothing is removed.
-    pub retention_period: Option<Duration>,
-    last_prune_time: Option<Instant>,
+    upkeep: ArchiveUpkeep,
+    /// The command ends after this update, so the upkeep is a part of it.
+    waits_for_upkeep: bool,
 }
 
 /// The replica's handle for passing files to the `Archiver`.
@@ -85,28 +85,30 @@ impl ArchiverHandle {
 
 impl Archiver {
     /// Checks the name of the archive and its settings, and sends no request.
-    pub fn new(
-        place: &str,
-        keys: ArchiveEncryptionKeys,
-        replica: &Path,
-        may_start_new_timeline: bool,
-        verify_all: bool,
-    ) -> anyhow::Result<Archiver> {
+    pub fn new(place: &str, args: &Args) -> anyhow::Result<Archiver> {
         let place = place.trim_prefix("archive:");
-        let mut writer = Writer::new(archive::open(place, true, keys)?);
-        writer.must_verify_all_pieces = verify_all;
-        writer.place =
-            Some(WriterPlace::on_this_host(packmaster_server::system::parent(replica), None));
-        let upload_queue = ArchiveQueue::with_leftover_files(replica)?;
+        let open = |patience| -> anyhow::Result<_> {
+            let keys = ArchiveEncryptionKeys::for_recipients(&args.archive_recipient.join(","));
+            let keys = keys.map_err(|why| anyhow!("--archive-recipient: {why}"))?;
+            ensure!(
+                keys.has_recipients() || args.archive_recipient.is_empty(),
+                "--archive-recipient is empty: give a public key as age-keygen prints it"
+            );
+            Ok(archive::open(place, true, keys, patience)?)
+        };
+        let mut writer = Writer::new(open(args.patience())?);
+        writer.must_verify_all_pieces = args.verify_all;
+        writer.place = Some(WriterPlace::on_this_host(parent(&args.dest), None));
+        let upload_queue = ArchiveQueue::with_leftover_files(&args.dest)?;
         Ok(Archiver {
             archive_location: place.to_owned(),
             writer,
-            may_start_new_timeline,
+            may_start_new_timeline: args.rebase,
             archived_replica_copy: None,
             shared_handle: ArchiverHandle { upload_queue, last_copy_and_object: Arc::default() },
             unreported_added_bytes: 0,
-            retention_period: None,
-            last_prune_time: None,
+            upkeep: ArchiveUpkeep::new(place, open(Patience::OF_COMMAND)?, args.archive_keep),
+            waits_for_upkeep: !args.follow,
         })
     }
 
@@ -119,13 +121,24 @@ impl Archiver {
         &mut self,
         idle: Duration,
     ) -> Result<Option<bool>, WriteError> {
+        if let Some(why) = self.upkeep.finish(&mut self.writer, false).audit_error {
+            errln!("{}: {why}", self.archive_location);
+        }
         let updated = self.upload_queued_files(idle);
-        // The store may be full.
-        if matches!(updated, Err(WriteError::Failed(_)))
-            && self.writer.may_prune()
+        // After a failure, the store may be full.
+        if matches!(updated, Ok(Some(true)) | Err(WriteError::Failed(_)))
             && let Some(held) = self.shared_handle.upload_queue.newest_queued_file()
-            && self.prune_if_due(&held)
         {
+            self.upkeep.start_if_due(&mut self.writer, &held, updated.is_ok());
+        }
+        if !self.waits_for_upkeep {
+            return updated;
+        }
+        let done = self.upkeep.finish(&mut self.writer, true);
+        if let Some(why) = done.audit_error {
+            return Err(SourceError::Lost(why).into());
+        }
+        if done.needs_update || done.has_pruned && updated.is_err() {
             return self.upload_queued_files(idle);
         }
         updated
@@ -149,12 +162,10 @@ impl Archiver {
                     let copy = Some(update.replica.copy);
                     let allows_new_timeline =
                         self.may_start_new_timeline && self.archived_replica_copy != copy;
-                    let held = update.replica.clone();
                     let update = ArchiveUpdateRequest { allows_new_timeline, ..update };
                     let is_archived = self.upload_missing_part(&update, idle)?;
                     if is_archived {
                         self.archived_replica_copy = copy;
-                        self.prune_if_due(&held);
                     }
                     return Ok(Some(is_archived));
                 }
@@ -188,24 +199,6 @@ impl Archiver {
         if let Some(text) = falling_behind_text(upload, added) {
             errln!("{}: the archive {text}", self.archive_location);
         }
-    }
-
-    /// Removes old folders from the archive when that is due. A failure costs only space, so it is only reported.
-    /// Returns whether the pruning was due and has succeeded.
-    fn prune_if_due(&mut self, held: &ReplicaFile) -> bool {
-        let is_due = |keep: &Duration| {
-            self.last_prune_time.is_none_or(|at| at.elapsed() >= PRUNE_INTERVAL.min(*keep))
-        };
-        let Some(keep) = self.retention_period.filter(is_due) else { return false };
-        self.last_prune_time = Some(Instant::now());
-        let last = LastTransaction::read(held.end, |offset, buf| held.file.read_at(offset, buf));
-        let last_us = last.ok().flatten().map_or(0, |last| last.time_us);
-        let pruned = self.writer.prune(keep.as_micros() as u64, last_us);
-        if let Err(error) = &pruned {
-            errln!("{}: old folders are not removed: {error}", self.archive_location);
-        }
-        self.print_writer_messages();
-        pruned.is_ok()
     }
 
     fn print_writer_messages(&mut self) {

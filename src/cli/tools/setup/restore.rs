@@ -12,7 +12,7 @@ use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::outln;
 use packmaster_server::system::with_suffix;
 
-use crate::tools::archive::{self, FolderUpToPiece, RestorePoint, SecretKeyFileArg};
+use crate::tools::archive::{self, FolderUpToPiece, Patience, RestorePoint, SecretKeyFileArg};
 use crate::tools::destination::check_file_path;
 use crate::tools::from_archive::restore_archive_to_file;
 use crate::tools::last::LastTransaction;
@@ -88,8 +88,8 @@ impl ServeRestoreArgs {
         settings.retain(|name, _| !name.starts_with(ARCHIVE));
         if self.take_over_archive {
             // The archive settings of an earlier state could remove what is kept now, or encrypt to a replaced key.
-            let newest =
-                archive::newest_settings(&archive::open(archive, false, self.identity.keys()?)?)?;
+            let store = archive::open(archive, false, self.identity.keys()?, Patience::OF_COMMAND)?;
+            let newest = archive::newest_settings(&store)?;
             settings.extend(newest.into_iter().filter(|(name, _)| name.starts_with(ARCHIVE)));
         }
         // A later version may have written settings that this one does not know.

@@ -126,10 +126,10 @@ impl World {
             }
         }
         health.note_written(&writer, 1, self.database.values.len() as u64, self.now_us);
-        let review = health.inspect_and_update_report(&store, 0).unwrap();
+        let mut review = health.inspect_and_update_report(&store, 0).unwrap();
         if self.mutant != Some(Mutant::NeverReads) {
             // Like `scrub.every`, if that is as short as a step.
-            health.continue_verification(&*store, &review, 1, self.now_us).unwrap();
+            health.continue_verification(&*store, &mut review, 1, self.now_us, &|| false).unwrap();
         }
         let objects = own.objects().clone();
         (*place.objects(), self.report) = (objects, health.current_report());
@@ -248,9 +248,10 @@ fn a_long_pass_keeps_to_its_daily_budget_and_another_archiver_continues_it() {
         health
             .continue_verification(
                 &*store,
-                &health.inspect_and_update_report(&store, 0).unwrap(),
+                &mut health.inspect_and_update_report(&store, 0).unwrap(),
                 DAY_US,
                 now_us,
+                &|| false,
             )
             .unwrap();
         world.report = health.current_report();

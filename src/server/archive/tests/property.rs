@@ -1,5 +1,6 @@
 //! Random commits, packs and rollbacks; writers that die or overlap; lost and damaged objects. Each restore must be the
-//! right state or a refusal, the advice of a refusal must work, and an archive without faults must refuse nothing.
+//! right state or a refusal, the advice of a refusal must work, and an archive without faults must refuse nothing. With
+//! every other seed, pages are so small that the writers see only the archive's end.
 //!
 //! `ARCHIVE_SEEDS=17..18` runs other seeds.
 
@@ -59,7 +60,7 @@ impl World {
     fn new(seed: u64) -> World {
         let mut rng = Rng::with_seed(seed);
         let flavor = [Flavor::Plain, Flavor::File, Flavor::Cluster][seed as usize % 3];
-        let store = Arc::new(MemStore::default());
+        let store = Arc::new(MemStore::with_pages_of((seed % 2 == 1).then_some(2)));
         let piece_bytes = [300, 1000, 1 << 20][rng.usize(..3)];
         let standbys = [(); 2].map(|()| Arc::new(Mutex::new(Standby::new(&store, piece_bytes))));
         let mut database = Database::new(flavor, 1);
@@ -217,6 +218,9 @@ impl World {
         let start = if self.rng.bool() { end - 1 } else { 0 };
         keys[start..end].iter().for_each(|key| _ = self.store.objects().remove(key));
         self.has_lost = true;
+        if self.store.pieces_per_page.is_some() {
+            self.standbys[0].lock().unwrap().audit();
+        }
         self.run(0);
         self.seen.insert("mended");
     }

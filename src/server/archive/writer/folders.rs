@@ -1,12 +1,14 @@
 //! Writes the pieces and the head of a folder, once the writer has decided which folder its file belongs to.
 
+use std::time::Instant;
+
 use packmaster_core::clock::START_GRACE_US;
 use packmaster_core::replica::ReplicaError;
 
 use super::{ArchiveUpdateRequest, ArchivedPiece, Result, WriteError, WriteOutcome, Writer};
 use crate::archive::folder::Folder;
 use crate::archive::names::{FolderName, HEAD_OBJECT, NEXT, Piece};
-use crate::archive::object::{self, FolderHead, NextFolder, PieceSummary};
+use crate::archive::object::{self, FolderHead, NextFolder, ObjectError, PieceSummary};
 use crate::archive::place::FormerRetention;
 use crate::archive::proof::ArchiveProof;
 use crate::archive::survey::ArchiveListing;
@@ -28,7 +30,7 @@ impl Writer {
         let fault = folder.why_incomplete();
         let summary =
             self.initial_upload_summary(folder.summary(), folder.last_known_piece().1, update);
-        let last = folder.file_pieces().last().copied();
+        let last = folder.last_piece();
         let plan =
             upload::plan(&update.replica, last, summary.clone(), self.piece_bytes, u64::MAX)?;
         let recorded_us = folder.summary().current_us.unwrap_or(0);
@@ -53,8 +55,10 @@ impl Writer {
             let pieces: Vec<_> = plan.pieces.iter().map(|(piece, _)| *piece).collect();
             folder.extend(&pieces, summary, Some(head));
         }
-        self.pending_messages
-            .extend(fault.map(|fault| format!("{fault}; it was written again from the replica")));
+        if let Some(fault) = fault {
+            self.pending_messages.push(format!("{fault}; it was written again from the replica"));
+            self.mended_at = Some(Instant::now());
+        }
         self.finish_update(listing, update, None)?;
         Ok(WriteOutcome::Added(added))
     }
@@ -77,20 +81,14 @@ impl Writer {
         let last_us = earlier.last_transaction().map_or(0, |last| last.time_us);
         let plan = upload::plan(&update.replica, None, summary, self.piece_bytes, last_us)?;
         let mut folder = listing.take_unfinished_or_new(&self.store, name);
-        // An interrupted upload may have used other keys.
-        if self.store.encryption_keys().has_recipients() {
-            let names = &self.store.encryption_keys().recipient_names;
-            folder.pieces.retain(|piece| {
-                object::read_piece_summary(&*self.store, &folder.name, piece)
-                    .is_ok_and(|summary| summary.recipients == *names)
-            });
-        }
         let added = self.upload_pieces(&folder, update, &plan.pieces)?;
         let (last, summary) = plan.pieces.last().cloned().expect("a file is not empty");
         // Another writer may have begun the same folder meanwhile.
-        let mut objects = 0;
-        self.store.list(Some(folder.name.as_str()), &mut |_, _| objects += 1)?;
-        let head = (objects > 1).then(|| self.put_head(&folder, &last, &summary)).transpose()?;
+        let mut listed = folder.list_pieces(0);
+        listed.next_piece()?;
+        let has_several =
+            listed.peek()?.is_some() || !matches!(folder.read_head()?, Err(ObjectError::Missing));
+        let head = has_several.then(|| self.put_head(&folder, &last, &summary)).transpose()?;
         // A restore by time must not get the states of a rival.
         let own_end = self
             .expected_end
@@ -113,8 +111,8 @@ impl Writer {
         folder.extend(&pieces, summary, head);
         listing.folders.push(folder);
         let is_doubtful = listing.broken_link_error.take().is_some();
-        if let [.., before, _] = &mut listing.folders[..] {
-            before.lists_next &= !is_doubtful;
+        if is_doubtful && let [.., before, _] = &mut listing.folders[..] {
+            before.next = Err(ObjectError::Missing);
         }
         self.finish_update(listing, update, since_us)?;
         // The next update looks for a rival folder.
@@ -130,9 +128,9 @@ impl Writer {
     ) -> Result<u64, ReplicaError> {
         // After a failure, upload one piece at a time: on a very slow link, parallel uploads would all time out.
         let parallel_uploads = if self.has_last_update_failed { 1 } else { self.parallel_uploads };
-        let Folder { name: folder, pieces: existing_pieces, .. } = folder;
+        let (folder, may_have_pieces) = (&folder.name, folder.may_have_later_pieces());
         let (store, uploaded_offset) = (&*self.store, &*self.uploaded_offset);
-        let upload = Upload { store, folder, existing_pieces, parallel_uploads, uploaded_offset };
+        let upload = Upload { store, folder, may_have_pieces, parallel_uploads, uploaded_offset };
         upload.run(&update.replica, pieces)
     }
 
@@ -177,20 +175,22 @@ impl Writer {
         timeline_began_us: Option<u64>,
     ) -> Result<()> {
         if let [.., before, newest] = &mut listing.folders[..]
-            && !before.lists_next
+            && !before.has_next()
         {
             let next = NextFolder { folder: newest.name.to_string(), timeline_began_us };
             let object = object::encode_without_payload(&before.name, NEXT, &next);
             object::write_and_read_back(&*self.store, &before.name, NEXT, object)?;
-            before.lists_next = true;
+            before.next = Ok(next);
         }
         let newest = listing.folders.last().expect("a folder was written");
-        let piece = *newest.file_pieces().last().expect("a file is not empty");
+        let piece = newest.last_piece().expect("a file is not empty");
         let folder = newest.name.clone();
         self.last_archived_piece =
             Some(ArchivedPiece { replica_copy_number: update.replica.copy, folder, piece });
         self.is_last_file_compared = true;
         self.diverged_folder = None;
+        self.audit = None;
+        self.is_large = listing.is_large();
         self.proof = Some(ArchiveProof::new(&self.bound_store, newest, &newest.name));
         self.bound_store.record_as_own();
         self.cached_listing = Some(listing);

@@ -14,7 +14,7 @@ mod stored;
 mod upkeep;
 
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -44,8 +44,8 @@ use self::stored::ArchiveReportFile;
 use super::admin_gateway::AdminGateway;
 use super::files::{CommittedDataFiles, CoreClient, DataFile};
 use crate::archive::{
-    self, ArchiveEncryptionKeys, ArchiveHealthTracker, ArchiveProof, ArchiveUpdateRequest,
-    FolderName, Store, UpToDateAt, WriteError, WriteOutcome, Writer, WriterPlace,
+    self, ArchiveEncryptionKeys, ArchiveHealthTracker, ArchiveProof, ArchiveUpdateRequest, Audit,
+    FolderName, Patience, Store, UpToDateAt, WriteError, WriteOutcome, Writer, WriterPlace,
 };
 use crate::config::Config;
 use crate::disk::durable;
@@ -110,11 +110,13 @@ struct ArchiverAssignment {
     /// The cluster's time in the last orders, and when they came.
     last_cluster_time: Mutex<(ClusterTime, Instant)>,
     has_ended: AtomicBool,
-    /// The upkeep has found damage, which the next update is to repair.
-    needs_repair: AtomicBool,
+    /// What the upkeep has last found, until the writer has it.
+    audit: Mutex<Option<Audit>>,
+    /// The updates that have asked the store since the upkeep last listed it.
+    updates_since_listing: AtomicU64,
     /// The upkeep has found a fault of any kind, so the next update checks the store even if nobody has committed.
     needs_store_check: AtomicBool,
-    /// An update has changed more than the end of the newest folder, or has seen such a change.
+    /// An update has changed more than the end of the newest folder, or follows a failure.
     needs_relisting: AtomicBool,
     /// A pack has ended on a small disk. The nodes keep the older file until the next update, and may need its space.
     /// Or another directory is at the archive's path, and only an update can tell whose it is.
@@ -273,7 +275,8 @@ impl ArchiverAssignment {
             log: log.clone(),
             last_cluster_time: Mutex::new((time, Instant::now())),
             has_ended: AtomicBool::new(false),
-            needs_repair: AtomicBool::new(false),
+            audit: Mutex::new(None),
+            updates_since_listing: AtomicU64::new(0),
             needs_store_check: AtomicBool::new(false),
             needs_relisting: AtomicBool::new(true),
             needs_immediate_upload: AtomicBool::new(false),
@@ -348,14 +351,14 @@ impl ArchiverAssignment {
         }
     }
 
-    fn open_store(&self) -> Result<Arc<dyn Store>> {
+    fn open_store(&self, patience: Patience) -> Result<Arc<dyn Store>> {
         ensure!(
             !service_hint::is_in_private_tmp(&self.orders.url),
             "this service has a private /tmp, which is deleted when it stops"
         );
         let keys = ArchiveEncryptionKeys::for_recipients(&self.settings.archive_recipients);
         let keys = keys.map_err(|why| anyhow!("archive.recipient: {why}"))?;
-        Ok(archive::open(&self.orders.url, true, keys)?)
+        Ok(archive::open(&self.orders.url, true, keys, patience)?)
     }
 
     fn run_upload_loop(self: Arc<ArchiverAssignment>) {
@@ -383,7 +386,7 @@ impl ArchiverAssignment {
                 // The upkeep does not wait for an upload to succeed, since a full store must be pruned first.
                 if may_prune && !has_upkeep {
                     let term = self.clone();
-                    let store = uploads.store.clone();
+                    let store = self.open_store(Patience::QUIET)?;
                     spawn("archive upkeep", move || upkeep::run_maintenance_loop(&term, store))?;
                     has_upkeep = true;
                 }
@@ -417,21 +420,17 @@ struct ArchiveUploader {
     archived_end: Option<(Generation, u64)>,
     /// The newest data file as of the last attempt. An older one must not stay open, or its removal frees no space.
     newest_open_file: Option<DataFile>,
-    store: Arc<dyn Store>,
     /// Since when this node has been waiting for a node with an older file to take over.
     old_file_wait_since: Option<Instant>,
     /// When the store was last found to have all of `archived_end`; None after a failure.
     store_confirmed_at: Option<Instant>,
-    /// The number of objects before the newest folder, as the writer has last counted them.
-    older_object_count: Option<usize>,
     /// The generation of the newest file, if the last update was undecided.
     undecided_generation: Option<Generation>,
 }
 
 impl ArchiveUploader {
     fn open(term: &ArchiverAssignment) -> Result<ArchiveUploader> {
-        let store = term.open_store()?;
-        let mut writer = Writer::new(store.clone());
+        let mut writer = Writer::new(term.open_store(Patience::NONE)?);
         // More parallel transfers would take memory and processor time from the node.
         writer.parallel_uploads = 2;
         writer.uploaded_offset = term.chase.uploaded_offset.clone();
@@ -451,10 +450,8 @@ impl ArchiveUploader {
             lister: Lister::default(),
             archived_end: None,
             newest_open_file: None,
-            store,
             old_file_wait_since: None,
             store_confirmed_at: None,
-            older_object_count: None,
             undecided_generation: None,
         })
     }
@@ -470,11 +467,11 @@ impl ArchiveUploader {
         }
         let Some(Listing { files, complete_at }) = listed else { return Ok(false) };
         let newest = &files.files_newest_first[0];
-        self.writer.must_verify_all_pieces |= term.needs_repair.swap(false, Ordering::Relaxed);
+        let audit = lock(&term.audit).take();
+        let needs_repair = audit.is_some_and(|audit| self.writer.accept_audit(audit));
         self.newest_open_file = Some(newest.clone());
         let is_unchanged = self.archived_end == Some((newest.generation, newest.len));
-        let is_doubted = term.needs_store_check.swap(false, Ordering::Relaxed)
-            || self.writer.must_verify_all_pieces;
+        let is_doubted = term.needs_store_check.swap(false, Ordering::Relaxed) || needs_repair;
         let may_rest = term.is_s3() && is_unchanged && !is_doubted;
         self.store_confirmed_at.take_if(|at| !may_rest || at.elapsed() >= IDLE_S3_CHECK_INTERVAL);
         let mut needs_review = false;
@@ -494,11 +491,9 @@ impl ArchiveUploader {
                 Ok(false) => return Ok(complete_at.is_none()),
                 Ok(true) => self.store_confirmed_at = Some(now.instant),
             }
-            let older_objects = self.writer.older_object_count();
-            let before = std::mem::replace(&mut self.older_object_count, older_objects);
-            // The first count after a new folder counts as a change: objects may have vanished since its review began.
-            let has_changed = self.archived_end.is_some() && before != older_objects;
-            needs_review |= older_objects.is_none() || has_changed;
+            term.updates_since_listing.fetch_add(1, Ordering::Relaxed);
+            let folder = self.writer.last_folder_and_length().unwrap_or_default().0;
+            needs_review |= folder != term.health.current_report().folder;
         }
         let last =
             LastTransaction::read(newest.len, |offset, buf| newest.file.read_at(offset, buf))?;

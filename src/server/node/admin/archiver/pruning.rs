@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use packmaster_core::replica::{ReplicaError, SourceError};
 use slog::{info, warn};
 
 use super::ArchiverAssignment;
@@ -17,7 +18,9 @@ use crate::system::lock;
 
 /// Old folders are removed at most this often.
 const PRUNE_EVERY: Duration = Duration::from_secs(3600);
-/// An attempt reads a whole folder. So a failed one is repeated only after this time, as long as uploads succeed.
+/// An attempt that has failed in an outage of the store is repeated after this time.
+const INTERRUPTED_PRUNE_RETRY_PAUSE: Duration = Duration::from_secs(600);
+/// An attempt reads a whole folder. So a refused one is repeated only after this time, as long as uploads succeed.
 const FAILED_PRUNE_RETRY_PAUSE: Duration = Duration::from_secs(86_400);
 
 /// What the threads of one term share about pruning.
@@ -31,6 +34,7 @@ pub(super) struct PruneState {
 struct PruneAttempt {
     end_time: Instant,
     has_failed: bool,
+    was_interrupted: bool,
 }
 
 impl PruneState {
@@ -131,6 +135,8 @@ impl<'a> Pruner<'a> {
         let Some(attempt) = *lock(&term.prune_state.last_attempt) else { return false };
         let pause = if !attempt.has_failed {
             PRUNE_EVERY
+        } else if attempt.was_interrupted {
+            term.pause(INTERRUPTED_PRUNE_RETRY_PAUSE)
         } else if term.health.current_report().error.is_empty() {
             term.pause(FAILED_PRUNE_RETRY_PAUSE)
         } else {
@@ -157,7 +163,11 @@ impl<'a> Pruner<'a> {
                 warn!(term.log, "old folders of the archive are not removed"; "why" => %error);
             }
         }
-        let attempt = PruneAttempt { end_time: Instant::now(), has_failed: pruned.is_err() };
+        let attempt = PruneAttempt {
+            end_time: Instant::now(),
+            has_failed: pruned.is_err(),
+            was_interrupted: matches!(pruned, Err(ReplicaError::Source(SourceError::Lost(_)))),
+        };
         *lock(&term.prune_state.last_attempt) = Some(attempt);
         term.health.set_prune_error(pruned.err().map(|error| error.to_string()));
     }

@@ -12,11 +12,11 @@ use slog::warn;
 
 use super::pruning::Pruner;
 use super::{ArchiverAssignment, IDLE_S3_CHECK_INTERVAL};
-use crate::archive::{ArchiveEncryptionKeys, ArchiveProof, BoundStore, Store};
+use crate::archive::{ArchiveEncryptionKeys, ArchiveProof, BoundStore, Cursor, Page, Piece, Store};
 use crate::system::lock;
 
 const MAINTENANCE_STEP_INTERVAL: Duration = Duration::from_millis(500);
-/// The archive is listed this often, and whenever the writer has seen a change.
+/// The archive is listed at least this often, and after as many updates as its listing has pages.
 const LISTING_INTERVAL: Duration = Duration::from_secs(86_400);
 const LISTING_INTERVAL_AFTER_FAULT: Duration = Duration::from_secs(600);
 
@@ -29,6 +29,8 @@ struct ArchiveMaintenance<'a> {
     pruner: Pruner<'a>,
     oldest_object_path: Option<(String, String)>,
     last_listing_time: Instant,
+    /// As in `Audit`.
+    page_count: u64,
     last_probe_time: Instant,
     /// The earliest time for the next verification, after one has failed.
     verify_not_before: Instant,
@@ -47,6 +49,7 @@ pub(super) fn run_maintenance_loop(term: &Arc<ArchiverAssignment>, store: Arc<dy
         pruner: Pruner::new(term, &bound_store),
         oldest_object_path: None,
         last_listing_time: now,
+        page_count: u64::MAX,
         last_probe_time: now,
         verify_not_before: now,
         verification_error: None,
@@ -70,11 +73,17 @@ impl ArchiveMaintenance<'_> {
         has_damage || !report.incomplete.is_empty() || !report.read_error.is_empty()
     }
 
+    fn is_listing_outdated(&self) -> bool {
+        self.assignment.updates_since_listing.load(Ordering::Relaxed) >= self.page_count
+    }
+
     fn run_due_maintenance(&mut self, proof: &ArchiveProof) {
         let term = self.assignment;
         let every_us = term.settings.scrub_every_ms * 1000;
         let has_pruned = self.pruner.prune_if_due(&self.store, proof);
-        let has_changed = term.needs_relisting.swap(false, Ordering::Relaxed) || has_pruned;
+        let has_changed = term.needs_relisting.swap(false, Ordering::Relaxed)
+            || has_pruned
+            || self.is_listing_outdated();
         // A verification may take hours, and must not delay the pruning of a store that is full.
         let may_verify =
             term.has_uploaded.load(Ordering::Relaxed) && Instant::now() >= self.verify_not_before;
@@ -87,6 +96,7 @@ impl ArchiveMaintenance<'_> {
         if !has_changed && !is_due {
             return;
         }
+        let known_fault = self.has_known_fault().then(|| term.health.current_report().fault);
         let failure = self.list_and_verify(verifies).err().map(|error| error.to_string());
         if term.has_ended.load(Ordering::Relaxed) {
             return;
@@ -98,21 +108,22 @@ impl ArchiveMaintenance<'_> {
         }
         let failure = failure.or(self.verification_error.clone());
         term.health.set_read_error(failure.clone());
-        self.last_listing_time = Instant::now();
         if !self.has_known_fault() {
+            self.last_listing_time = Instant::now();
             self.verify_not_before = self.last_listing_time;
             return;
         }
         let report = term.health.current_report();
+        if !is_due && known_fault.as_ref() == Some(&report.fault) {
+            return;
+        }
+        self.last_listing_time = Instant::now();
         warn!(term.log, "the archive is incomplete or damaged, or can't be read back";
             "why" => failure.unwrap_or(report.fault));
         if may_verify {
             self.verify_not_before = self.last_listing_time + pause_after_fault;
         }
-        // The writer can only repair the newest folder. The review that the writer requests after a repair must not
-        // trigger another repair.
-        let damaged = report.verification.map_or_default(|pass| pass.fault_folder);
-        term.needs_repair.fetch_or(is_due && damaged == report.folder, Ordering::Relaxed);
+        // The review that the writer then requests must not trigger another check.
         term.needs_store_check.fetch_or(is_due, Ordering::Relaxed);
     }
 
@@ -121,14 +132,27 @@ impl ArchiveMaintenance<'_> {
         let now_us = term.cluster_time_now().wall_us;
         let keep_us = term.settings.archive_keep_us;
         let since_us = if keep_us > 0 { now_us.saturating_sub(keep_us) } else { 0 };
-        let review = term.health.inspect_and_update_report(&self.store, since_us)?;
+        let review = term.health.inspect_and_update_report(&self.store, since_us);
+        term.updates_since_listing.store(0, Ordering::Relaxed);
+        let mut review = review?;
         self.pruner.on_archive_listed(&review);
         self.oldest_object_path = review.oldest_piece_location();
+        self.page_count = review.audit().page_count;
+        *lock(&term.audit) = Some(review.audit());
         if verifies {
             let every_us = term.settings.scrub_every_ms * 1000;
-            let verified =
-                term.health.continue_verification(&*self.store, &review, every_us, now_us);
+            // A pass may take days, and the listings must go on.
+            let pauses =
+                || self.is_listing_outdated() || term.needs_relisting.load(Ordering::Relaxed);
+            let verified = term.health.continue_verification(
+                &*self.store,
+                &mut review,
+                every_us,
+                now_us,
+                &pauses,
+            );
             self.verification_error = verified.err().map(|error| error.to_string());
+            *lock(&term.audit) = Some(review.audit());
         }
         Ok(())
     }
@@ -163,12 +187,13 @@ impl PacedStore {
 }
 
 impl Store for PacedStore {
-    fn list(
-        &self,
-        folder: Option<&str>,
-        found: &mut dyn FnMut(&str, &str),
-    ) -> Result<(), SourceError> {
-        self.store.list(folder, found)
+    fn list_folders(&self, prefix: &str, cursor: &Cursor) -> Result<Page<String>, SourceError> {
+        self.store.list_folders(prefix, cursor)
+    }
+
+    fn list_pieces(&self, folder: &str, cursor: &Cursor) -> Result<Page<Piece>, SourceError> {
+        self.sleep_or_fail_if_ended(Instant::now())?;
+        self.store.list_pieces(folder, cursor)
     }
 
     fn get(&self, folder: &str, name: &str) -> Result<Option<Bytes>, SourceError> {
