@@ -3,9 +3,10 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use anyhow::{Result, anyhow, bail};
+use anyhow::{Result, bail};
+use indicatif::HumanBytes;
 use packmaster_core::next_step::{NextStep, quoted, run};
-use packmaster_core::replica::{Options, Replica, note_name};
+use packmaster_core::replica::{Options, Replica, note_name, partial_file_name};
 use packmaster_server::archive::{FolderName, PieceSummary, VerifiedState};
 use packmaster_server::disk::HashBehind;
 use packmaster_server::disk::posix::PosixDisk;
@@ -36,7 +37,20 @@ pub(crate) fn restore_archive_to_file(
     match archive::restore(&reader, &mut replica, &mut |why| errln!("packmaster {command}: {why}"))
     {
         Ok(_) => drop(replica),
-        Err(RestoreError::Other(error)) => return Err(anyhow!("{error}")),
+        Err(RestoreError::Other(error)) => {
+            let part = directory.join(partial_file_name(name));
+            let Some(len) = part.metadata().ok().map(|meta| meta.len()).filter(|len| *len > 0)
+            else {
+                replica.discard_part()?;
+                bail!("{error}");
+            };
+            bail!(
+                "{error}\n{} stay in {}, and the same command does not fetch them again. If you give up, delete that \
+                 file",
+                HumanBytes(len),
+                part.display()
+            );
+        }
         Err(RestoreError::Lacks { fallback_state, .. }) => {
             let next = advise_other_state(archive, fallback_state.as_deref(), &[], "");
             bail!("nothing was restored. {next}")

@@ -3,10 +3,12 @@
 //!
 //! A scan reads it like any other file. So the bytes are verified in the same pass in which they are copied. New bytes
 //! are kept in memory until `write_copy_up_to` says that their transactions are complete, and are then
-//! written at once. Therefore the replica never contains a part of a transaction when another program opens it.
+//! written at once. Therefore the replica never contains a part of a transaction when another program opens it. An
+//! unfinished copy has another name, and gets its bytes as they arrive, so that an interruption loses few of them.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use super::pull::VERIFY_BYTES_PER_STEP;
 use super::{FileOffer, SharedSource, SourceError, locked};
 use crate::storage::view::{ReadOnlyFileAdapter, ReadableFile};
 use crate::storage::{DiskError, DiskFile};
@@ -20,6 +22,8 @@ pub(super) struct FileCopy {
     source: SharedSource,
     source_offer: FileOffer,
     local_file: Arc<dyn DiskFile>,
+    /// No other program opens `local_file`.
+    pub is_unfinished_copy: bool,
     progress: Mutex<FileCopyProgress>,
 }
 
@@ -45,7 +49,8 @@ impl FileCopy {
             unwritten_data: Vec::new(),
             fetched_bytes: 0,
         });
-        FileCopy { source: source.clone(), source_offer: offered.clone(), local_file, progress }
+        let (source, source_offer) = (source.clone(), offered.clone());
+        FileCopy { source, source_offer, local_file, is_unfinished_copy: false, progress }
     }
 
     pub fn as_read_only_file(self: &Arc<FileCopy>) -> Arc<dyn DiskFile> {
@@ -63,11 +68,14 @@ impl FileCopy {
 
     /// Writes all bytes before `upto` into the copy, in one write if they are in memory. Not durable before `sync`.
     pub fn write_copy_up_to(&self, upto: u64) -> Result<(), DiskError> {
-        let mut state = self.lock_progress();
+        self.write_up_to(&mut self.lock_progress(), upto)
+    }
+
+    fn write_up_to(&self, state: &mut FileCopyProgress, upto: u64) -> Result<(), DiskError> {
         while state.written_offset < upto {
             if state.unwritten_data.is_empty() {
                 let len = (upto - state.written_offset).min(PENDING_BYTES_MAX as u64);
-                self.fetch_into_pending(&mut state, len as usize)?;
+                self.fetch_into_pending(state, len as usize)?;
             }
             let len = (state.unwritten_data.len() as u64).min(upto - state.written_offset) as usize;
             self.local_file.write_at(state.written_offset, &state.unwritten_data[..len])?;
@@ -92,6 +100,26 @@ impl FileCopy {
             Err(_) => state.unwritten_data.truncate(pending_len),
         }
         read
+    }
+
+    /// Fetches what a read of `from..to` needs, and writes it whenever a step's worth has arrived. One transaction may be
+    /// most of the file.
+    fn fetch_in_steps(
+        &self,
+        state: &mut FileCopyProgress,
+        from: u64,
+        to: u64,
+    ) -> Result<(), DiskError> {
+        loop {
+            let known = state.written_offset + state.unwritten_data.len() as u64;
+            if !(from..to).contains(&known) {
+                return Ok(());
+            }
+            if known - state.written_offset >= VERIFY_BYTES_PER_STEP {
+                self.write_up_to(state, known)?;
+            }
+            self.fetch_into_pending(state, (to - known).min(VERIFY_BYTES_PER_STEP) as usize)?;
+        }
     }
 
     fn read_from_source(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
@@ -120,6 +148,9 @@ impl ReadableFile for Arc<FileCopy> {
         let end = offset.saturating_add(wanted);
         if end > self.source_offer.len {
             return Err(DiskError::Short { name: self.source_offer.name.clone(), offset, wanted });
+        }
+        if self.is_unfinished_copy {
+            self.fetch_in_steps(&mut state, offset, end)?;
         }
         let in_copy = state.written_offset.saturating_sub(offset).min(wanted) as usize;
         let (old, new) = buf.split_at_mut(in_copy);

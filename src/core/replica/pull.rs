@@ -134,9 +134,21 @@ impl Replica {
                 }
             }
         }
-        let file = self.disk.create(&part)?;
+        let file = match self.lent_partial_copy.take() {
+            Some(file) => file,
+            None => self.disk.create(&part)?,
+        };
         let pulled = self.copy_transactions(source, offer, &file, wanted(0))?;
         Ok((ReplicaState::for_new_copy(file, pulled.resume_point, offer), pulled))
+    }
+
+    /// An unfinished first copy, for a source that can tell which of its bytes are right. The next round overwrites
+    /// that file from its beginning, and does not empty it first.
+    pub fn lend_partial_copy(&mut self) -> Result<Option<Arc<dyn DiskFile>>, DiskError> {
+        let part = self.partial_copy_name();
+        let is_there = self.disk.exists(&part)? && !self.disk.exists(&self.file_name)?;
+        self.lent_partial_copy = is_there.then(|| self.disk.open(&part)).transpose()?;
+        Ok(self.lent_partial_copy.clone())
     }
 
     /// Removes an unfinished copy, if there is one.
@@ -182,7 +194,9 @@ impl Replica {
     ) -> Result<PullOutcome, ReplicaError> {
         let CopyRange { already_copied_bytes, resume_point, stop_at_moment, checkpoint_name } =
             wanted;
-        let copying = Arc::new(FileCopy::new(source, offer, copy.clone(), already_copied_bytes));
+        let mut copying = FileCopy::new(source, offer, copy.clone(), already_copied_bytes);
+        copying.is_unfinished_copy = checkpoint_name.is_some();
+        let copying = Arc::new(copying);
         let mut scan = match &resume_point {
             Some(reached) => Scan::resume_from(copying.as_read_only_file(), offer.len, reached),
             None => Scan::up_to(copying.as_read_only_file(), offer.len)

@@ -16,7 +16,7 @@ use super::watch::ReplicaChangeDetector;
 use super::{FileOffer, ReplicaError, SharedSource, SourceError, TAIL_BYTES, locked};
 use crate::delays::KEPT_FOR_READER_MS;
 use crate::shelf::{IncrementalSha1, Moment, Shelf, TornTail, hash_file_prefix, trailing_zeros};
-use crate::storage::Disk;
+use crate::storage::{Disk, DiskFile};
 use crate::types::Chain;
 
 const COMPARE_CHUNK_BYTES: u64 = 1 << 20;
@@ -90,6 +90,8 @@ pub struct Replica {
     before_file_replaced: Box<dyn FnMut(ReplicaFile) + Send>,
     /// Something unusual that a round has found and dealt with.
     pub(super) pending_remark: Option<String>,
+    /// The result of `lend_partial_copy`, until the end of the next round.
+    pub(super) lent_partial_copy: Option<Arc<dyn DiskFile>>,
 }
 
 /// The name of a new replica until it is complete.
@@ -117,6 +119,7 @@ impl Replica {
             replacement_count: 0,
             before_file_replaced: Box::new(|_| {}),
             pending_remark: None,
+            lent_partial_copy: None,
         }
     }
 
@@ -146,6 +149,7 @@ impl Replica {
             Some(state) => self.update_existing_replica(source, &offers, state),
             None => self.make_first_copy(source, &offers),
         };
+        self.lent_partial_copy = None;
         self.change_detector.record_stamp_after_own_change();
         report
     }

@@ -38,6 +38,8 @@ pub struct Fetcher {
     store: Arc<dyn Store>,
     folder: FolderName,
     len: u64,
+    /// A file that may have some of the pieces at their offsets. Those are not fetched.
+    local_copy: Option<Arc<dyn DiskFile>>,
     state: Arc<Mutex<FetcherState>>,
 }
 
@@ -95,7 +97,29 @@ impl Fetcher {
             has_failed: false,
         };
         let state = Arc::new(Mutex::new(state));
-        Fetcher { store: store.clone(), folder: folder.clone(), len: row.end(), state }
+        Fetcher {
+            store: store.clone(),
+            folder: folder.clone(),
+            len: row.end(),
+            local_copy: None,
+            state,
+        }
+    }
+
+    pub fn with_local_copy(self, local_copy: Option<Arc<dyn DiskFile>>) -> Fetcher {
+        Fetcher { local_copy, ..self }
+    }
+
+    fn fetch(&self, piece: &Piece) -> Result<PieceBytes, ObjectError> {
+        let local = self.local_copy.as_ref().and_then(|copy| {
+            let mut bytes = vec![0; piece.len() as usize];
+            (copy.read_at(piece.from, &mut bytes).is_ok() && piece.matches_bytes(&bytes))
+                .then_some(bytes)
+        });
+        match local {
+            Some(bytes) => Ok(Some(bytes.into())),
+            None => Ok(get_piece(&*self.store, &self.folder, piece)?.1),
+        }
     }
 
     pub fn len(&self) -> u64 {
@@ -167,11 +191,12 @@ impl Fetcher {
         };
         let fetched = match fetching {
             Some(fetching) => fetching.join().unwrap_or_else(|panic| resume_unwind(panic)),
-            None => get_piece(&*self.store, &self.folder, &piece).map(|(_, bytes)| bytes),
+            None => self.fetch(&piece),
         };
         let bytes = fetched.map_err(|error| self.fail(state, piece, error))?;
         state.window.add_read(piece, bytes.clone());
-        if (piece.from..piece.to).contains(&state.last_verified.map_or(0, |last| last.to)) {
+        let verified_end = state.last_verified.map_or(0, |last| last.to);
+        if self.local_copy.is_none() && (piece.from..piece.to).contains(&verified_end) {
             state.last_verified = Some(piece);
         }
         Ok((piece, bytes))
@@ -200,9 +225,8 @@ impl Fetcher {
             && let Some(piece) = pieces.next_piece()?
         {
             bytes += piece.len();
-            let (store, folder) = (self.store.clone(), self.folder.clone());
-            let fetch = move || get_piece(&*store, &folder, &piece).map(|(_, bytes)| bytes);
-            ahead.push_back((piece, prefetches.then(|| spawn(fetch))));
+            let shared = self.clone();
+            ahead.push_back((piece, prefetches.then(|| spawn(move || shared.fetch(&piece)))));
         }
         Ok(())
     }

@@ -13,6 +13,7 @@ use packmaster_core::replica::{
     FileOffer, Origin, Provenance, Replica, ReplicaError, Report, SharedSource, Source, SourceError,
 };
 use packmaster_core::shelf::Moment;
+use packmaster_core::storage::DiskFile;
 use packmaster_core::types::Chain;
 use sha1::{Digest, Sha1};
 
@@ -63,6 +64,8 @@ pub struct Reader {
     /// The offered folders by their index in the listing, the newest first.
     offered_folders: Vec<(usize, Fetcher)>,
     restore_obstacle: Option<RestoreObstacle>,
+    /// What an interrupted restore has left.
+    partial_copy: Option<Arc<dyn DiskFile>>,
 }
 
 impl Reader {
@@ -74,6 +77,7 @@ impl Reader {
             listing: None,
             offered_folders: Vec::new(),
             restore_obstacle: None,
+            partial_copy: None,
         }))
     }
 
@@ -122,7 +126,7 @@ impl Reader {
         if !folder.can_decrypt(folder.summary()) {
             return Err(SourceError::Refused(NEEDS_IDENTITY_MESSAGE.to_owned()));
         }
-        let file = folder.open_fetcher().as_file();
+        let file = folder.open_fetcher().with_local_copy(self.partial_copy.clone()).as_file();
         false_times::check_times_trusted(&file, folder.end(), self.restore_point.moment)
             .map_err(|why| SourceError::Refused(why.to_string()))?;
         let timeline = listing.folders[chosen].name.timeline;
@@ -132,7 +136,8 @@ impl Reader {
             if folder.name.timeline == timeline {
                 folder.load_whole()?;
                 if nth == chosen || choice::restorable_state(folder).is_some() {
-                    self.offered_folders.push((nth, folder.open_fetcher()));
+                    let fetcher = folder.open_fetcher().with_local_copy(self.partial_copy.clone());
+                    self.offered_folders.push((nth, fetcher));
                 }
             }
         }
@@ -195,6 +200,7 @@ impl Reader {
 }
 
 /// Runs one round of `replica` with an archive as the source, and repeats it without any object that is found damaged.
+/// Pieces that an interrupted first copy already has are not fetched again.
 /// `on_refusal` gets the cause before the search for the newest complete state, which reads all its objects.
 pub fn restore(
     reader: &Arc<Mutex<Reader>>,
@@ -203,7 +209,10 @@ pub fn restore(
 ) -> Result<Report, RestoreError> {
     let source: SharedSource = reader.clone();
     let RestoreObstacle { why, folder_count } = loop {
-        let error = match replica.round(&source) {
+        lock(reader).partial_copy = replica.lend_partial_copy()?;
+        let round = replica.round(&source);
+        lock(reader).partial_copy = None;
+        let error = match round {
             Ok(report) => return Ok(report),
             Err(error) => error,
         };

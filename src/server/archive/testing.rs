@@ -38,6 +38,7 @@ pub(crate) struct MemStore {
     /// What happens after this many more writes.
     event: Mutex<Option<(usize, Event)>>,
     pub listed_page_count: Mutex<usize>,
+    pub fetched_names: Mutex<Vec<String>>,
     /// None: as many as in S3.
     pub folders_per_page: Option<usize>,
     pub pieces_per_page: Option<usize>,
@@ -104,13 +105,20 @@ impl MemStore {
         self: &Arc<Self>,
         restore_point: RestorePoint,
     ) -> Result<(Vec<u8>, Option<String>), RestoreError> {
-        let disk = MemDisk::new();
+        self.restore_to(&MemDisk::new(), restore_point)
+    }
+
+    pub fn restore_to(
+        self: &Arc<Self>,
+        disk: &MemDisk,
+        restore_point: RestorePoint,
+    ) -> Result<(Vec<u8>, Option<String>), RestoreError> {
         let options = Options { until: restore_point.moment, ..Options::default() };
         let mut replica =
             Replica::new(Arc::new(disk.clone()), "back", options, Box::new(|_, _| {}));
         let reader = Reader::new(self.clone(), "archive", restore_point);
         restore(&reader, &mut replica, &mut |_| {})?;
-        Ok((get(&disk, "back"), lock(&reader).stale_state_warning()))
+        Ok((get(disk, "back"), lock(&reader).stale_state_warning()))
     }
 }
 
@@ -131,6 +139,7 @@ impl Store for MemStore {
     }
 
     fn get(&self, folder: &str, name: &str) -> Result<Option<Bytes>> {
+        self.fetched_names.lock().unwrap().push(name.to_owned());
         Ok(self.objects().get(&(folder.to_owned(), name.to_owned())).cloned())
     }
 

@@ -5,6 +5,7 @@ mod old;
 mod property;
 
 use std::assert_matches;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -240,6 +241,25 @@ fn an_interrupted_first_upload_is_continued() {
     site.store.plan(None);
     let added = site.standby.run(&site.database.source(1), 0).unwrap();
     assert_eq!(added as usize, site.database.bytes().len() - 5 * 300);
+}
+
+#[test]
+fn a_repeated_restore_fetches_only_the_pieces_that_its_partial_file_lacks() {
+    for (flavor, moment) in [(Flavor::Plain, None), (Flavor::Cluster, Some(Moment::Time(55)))] {
+        let site = Site::new(flavor, 6);
+        let pieces = Vec::from_iter(site.keys().iter().filter_map(|key| Piece::parse(&key.1)));
+        let point = || RestorePoint { moment, ..RestorePoint::default() };
+        let mut part = site.database.bytes()[..pieces[4].from as usize + 9].to_vec();
+        part[pieces[2].from as usize + 20] ^= 1;
+        let disk = packmaster_core::storage::mem::MemDisk::new();
+        packmaster_core::shelf::testing::put(&disk, "back.part", &part);
+        site.store.fetched_names.lock().unwrap().clear();
+        let (file, _) = site.store.restore_to(&disk, point()).unwrap();
+        let names = site.store.fetched_names.lock().unwrap().clone();
+        let fetched = BTreeSet::from_iter(names.iter().filter_map(|name| Piece::parse(name)));
+        assert_eq!(fetched, [pieces[2], pieces[4], pieces[5]].into(), "{flavor:?}");
+        assert!(file == site.store.restore(point()).unwrap().0);
+    }
 }
 
 #[test]

@@ -7,10 +7,11 @@ mod discarded;
 mod interrupt;
 mod pipe;
 pub(in crate::ctl) mod plan;
+mod scratch;
 mod warnings;
 
 use std::io::{self, IsTerminal};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use packmaster_core::admin::render;
@@ -25,6 +26,7 @@ use packmaster_server::errln;
 
 use self::interrupt::InterruptGuard;
 use self::plan::PreparedRestore;
+use self::scratch::ScratchDirectory;
 use crate::client::{Client, Failure, refused};
 use crate::ctl::database::{ClusterIdArg, Database};
 use crate::ctl::options::Options;
@@ -165,24 +167,25 @@ fn plan_from_file_or_archive(
     if !is_pipe && place == from && !place.contains("://") && !Path::new(place).is_dir() {
         return PreparedRestore::from_file(client, Path::new(from), moment, from, None, interrupt);
     }
-    let scratch = tempfile::TempDir::with_prefix("packmaster-restore-").map_err(|error| {
-        refused(format!(
-            "cannot use TMPDIR: {error}. Set it to a directory with space for the database"
-        ))
-    })?;
+    let mut scratch =
+        if is_pipe { ScratchDirectory::new()? } else { ScratchDirectory::for_archive(place)? };
     interrupt.lock_pending_cleanup().temp_directory = Some(scratch.path().to_owned());
-    let file: PathBuf = scratch.path().join("state.durus");
+    let file = scratch.state_file();
     if is_pipe {
         let file = scratch.path().join("input");
         let name = pipe::copy_to_file(from, &file)?;
         return PreparedRestore::from_file(client, &file, moment, name, None, interrupt);
     }
     let restore_point = RestorePoint { moment, up_to: args.up_to.clone(), has_older: false };
-    let (folder, summary) =
-        restore_archive_to_file("ctl", place, restore_point, &args.identity, &file)
-            .map_err(|error| refused(error_text(&error)))?;
+    let restored = restore_archive_to_file("ctl", place, restore_point, &args.identity, &file);
+    if restored.is_err() && scratch.keep_if_useful() {
+        interrupt.lock_pending_cleanup().temp_directory = None;
+    }
+    let (folder, summary) = restored.map_err(|error| refused(error_text(&error)))?;
     let mut planned =
         PreparedRestore::from_file(client, &file, None, place, Some(&summary), interrupt)?;
+    // Another command may use that directory from now on.
+    interrupt.lock_pending_cleanup().temp_directory = None;
     // Another timeline of the archive may have the same seq.
     let up_to = args.up_to.clone().or(folder.map(|folder| FolderUpToPiece { folder, piece: None }));
     planned.state_options.extend(up_to.map(|up_to| format!("--up-to {up_to}")));

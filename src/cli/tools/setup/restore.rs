@@ -2,11 +2,13 @@
 //! is only read, unless the new cluster is told to take it over.
 
 use std::fs::{self, File, TryLockError};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use packmaster_core::control::{ARCHIVE, ARCHIVE_URL, PACK_ON_LOW_SPACE, Settings, check_setting};
+use packmaster_core::replica::partial_file_name;
 use packmaster_server::disk::durable;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::outln;
@@ -169,6 +171,10 @@ impl<'a> UnfinishedRestore<'a> {
 impl Drop for UnfinishedRestore<'_> {
     fn drop(&mut self) {
         if !self.home.configuration().exists() {
+            // The same command then fetches nothing again.
+            if self.file.symlink_metadata().is_ok_and(|meta| meta.is_file() && meta.nlink() == 1) {
+                let _ = fs::rename(self.file, with_suffix(self.file, &partial_file_name("")));
+            }
             let _ = fs::remove_file(self.file);
         }
         let _ = fs::remove_file(&self.marker.0);
