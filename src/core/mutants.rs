@@ -336,6 +336,8 @@ mutants! {
     RevivedOidOverwritten: "an unused oid of a session gets no new object if a restore has brought back the old \
         one", "design";
     ArchiverNotReplaced: "an archiver that has failed is replaced", "design";
+    FailedArchiversRest: "while the archiver fails, the nodes that have failed before it keep trying",
+        "packmaster: a node with a wrong key had tried last, and nothing was archived for ten minutes";
     OwnClockBelieved: "a node whose clock disagrees with the majority's uses the majority's time",
         "packmaster: a fast clock dated all later commits in the future";
     WayBackRemoved: "the state before a restore is kept, whatever the settings keep.* say",

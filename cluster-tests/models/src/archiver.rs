@@ -5,9 +5,8 @@
 //!
 //! * There is one committed history, and the nodes that run have all of it: `election` and `switch` show that. A file
 //!   or a folder is therefore a generation and the seq at which it ends.
-//! * An upload is one step, since a folder counts only as far as its pieces are in a row. A store that is slow or down
-//! * An upload is one step, since a folder counts only up to its first missing piece. A slow or unavailable store is
-//!   modelled as an upload that has not happened yet.
+//! * An upload is one step, since a folder counts only up to its first missing piece. A slow store is modelled as
+//!   an upload that has not happened yet. An outage makes all attempts fail, and may end for some nodes only.
 //! * All nodes know the archiver's newest report. An older report only makes a node keep more files, as any may here.
 
 use std::collections::BTreeMap;
@@ -39,6 +38,8 @@ pub enum Rule {
     CommittedOnly,
     /// A node without a file that the archive needs reports a failure, so that the leader names another one.
     LackingNodeYields,
+    /// While the archiver fails, the nodes that have failed before it keep trying.
+    FailedNodesKeepTrying,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -51,6 +52,7 @@ pub struct Scope {
     pub suspicions: u8,
     /// How often a node starts with a fetched base, and so without files of older generations.
     pub fetches: u8,
+    pub outages: u8,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -94,6 +96,9 @@ pub enum Step {
     Look(usize),
     Put(usize),
     RemoveOld(usize),
+    Outage,
+    /// The store works again for this node.
+    Recover(usize),
 }
 
 /// The files that an archiver has opened. It can read them also after they are removed.
@@ -132,6 +137,8 @@ struct Node {
     older: u8,
     believes_named: bool,
     has_failed: bool,
+    /// The store has refused its last attempt.
+    was_refused: bool,
     /// This process has uploaded something. Set only when `ArchiveDecides` is off.
     has_uploaded: bool,
     upload: Upload,
@@ -166,6 +173,8 @@ pub struct World {
     kills: u8,
     suspicions: u8,
     fetches: u8,
+    outages: u8,
+    is_refused: [bool; NODES],
 }
 
 impl World {
@@ -196,7 +205,7 @@ impl World {
     fn fitness(&self, id: usize) -> ArchiverCandidateRank {
         if self.nodes[id].is_down {
             ArchiverCandidateRank::Silent
-        } else if self.nodes[id].has_failed {
+        } else if self.nodes[id].has_failed || self.nodes[id].was_refused {
             ArchiverCandidateRank::Failed
         } else if id == self.master {
             ArchiverCandidateRank::Master
@@ -244,7 +253,12 @@ impl Archiver {
             if may_replace && w.fitness(id) > present && Some(w.fitness(id)) == best {
                 out.push(Step::Name(id));
             }
-            if node.upload == Upload::Idle && node.believes_named && !node.has_failed {
+            let is_standby = node.was_refused
+                && present == ArchiverCandidateRank::Failed
+                && self.on(Rule::FailedNodesKeepTrying);
+            // An attempt that changes nothing is no step.
+            let is_futile = node.has_failed || node.was_refused && w.is_refused[id];
+            if node.upload == Upload::Idle && (node.believes_named || is_standby) && !is_futile {
                 out.push(Step::List(id));
             }
         }
@@ -275,6 +289,9 @@ impl Archiver {
             return;
         }
         out.push(Step::RemoveOld(id));
+        if w.is_refused[id] {
+            out.push(Step::Recover(id));
+        }
         match node.upload {
             Upload::Idle => {}
             Upload::Listed(_) => out.push(Step::Look(id)),
@@ -323,6 +340,8 @@ impl Archiver {
             Step::Look(id) => self.look(w, id),
             Step::Put(id) => self.put(w, id),
             Step::RemoveOld(id) => self.remove_old(w, id),
+            Step::Outage => (w.is_refused, w.outages) = ([true; NODES], w.outages + 1),
+            Step::Recover(id) => w.is_refused[id] = false,
         }
     }
 
@@ -339,6 +358,11 @@ impl Archiver {
     /// Plans the upload of the oldest file that has transactions which the archive lacks.
     fn look(&self, w: &mut World, id: usize) {
         let Upload::Listed(files) = w.nodes[id].upload else { return };
+        w.nodes[id].was_refused = w.is_refused[id];
+        if w.is_refused[id] {
+            w.nodes[id].upload = Upload::Idle;
+            return;
+        }
         let (newest, archived) = w.newest();
         let finishes_older = self.on(Rule::ArchiveDecides) || w.nodes[id].has_uploaded;
         let older = (newest.generation..files.generation)
@@ -392,12 +416,13 @@ impl Archiver {
         }
     }
 
-    /// While there is a master and the archive is incomplete, some archiving step is possible.
+    /// While there is a master, the store works for a node, and the archive is incomplete, some archiving step is possible.
     fn catches_up(&self, w: &World) -> bool {
         let mut steps = Vec::new();
         self.of_archiving(w, &mut steps);
         let is_busy = w.nodes.iter().any(|node| node.upload != Upload::Idle);
-        w.is_complete() || w.nodes[w.master].is_down || is_busy || !steps.is_empty()
+        let is_down = w.nodes[w.master].is_down || w.is_refused == [true; NODES];
+        w.is_complete() || is_down || is_busy || !steps.is_empty()
     }
 }
 
@@ -416,6 +441,9 @@ impl Model for Archiver {
         self.of_archiving(w, out);
         self.of_the_master(w, out);
         (0..NODES).for_each(|id| self.of_a_node(w, id, out));
+        if w.outages < self.scope.outages {
+            out.push(Step::Outage);
+        }
     }
 
     fn next_state(&self, w: &World, step: Step) -> Option<World> {
@@ -433,9 +461,10 @@ impl Model for Archiver {
             Property::always("ArchiveNeverGoesBack", |_, w: &World| !w.has_gone_back),
             Property::always("ArchiveCatchesUp", Archiver::catches_up),
             Property::sometimes("complete after all faults", |model: &Archiver, w: &World| {
-                let Scope { writes, packs, elections, kills, suspicions, fetches } = model.scope;
-                let faults = (w.elections, w.kills, w.suspicions, w.fetches);
-                let has_had_all = faults == (elections, kills, suspicions, fetches);
+                let Scope { writes, packs, elections, kills, suspicions, fetches, outages } =
+                    model.scope;
+                let faults = (w.elections, w.kills, w.suspicions, w.fetches, w.outages);
+                let has_had_all = faults == (elections, kills, suspicions, fetches, outages);
                 has_had_all && (w.seq, w.generation()) == (writes, packs) && w.is_complete()
             }),
         ]

@@ -370,8 +370,15 @@ fn every_rule_of_a_restore_is_needed() {
 
 // ---- the archiver ----
 
-const ARCHIVER: archiver::Scope =
-    archiver::Scope { writes: 2, packs: 2, elections: 1, kills: 1, suspicions: 1, fetches: 0 };
+const ARCHIVER: archiver::Scope = archiver::Scope {
+    writes: 2,
+    packs: 2,
+    elections: 1,
+    kills: 1,
+    suspicions: 1,
+    fetches: 0,
+    outages: 0,
+};
 /// An archiver is replaced while it runs.
 const SUSPICION: archiver::Scope = archiver::Scope { elections: 0, kills: 0, ..ARCHIVER };
 
@@ -422,6 +429,15 @@ fn an_archiver_without_the_older_files_leaves_a_gap_unless_it_yields() {
     fall("archiver, fetched base", without, "ArchiveHasNoGap");
     hold("archiver, fetched base", Archiver::new(scope))
         .reached(&[archiver::CoveragePoint::Yielded]);
+}
+
+#[test]
+fn the_archive_catches_up_once_the_store_works_for_any_node() {
+    let _guard = one_at_a_time();
+    let scope = archiver::Scope { packs: 1, suspicions: 0, outages: 1, ..SUSPICION };
+    let without = Archiver::new(scope).without(archiver::Rule::FailedNodesKeepTrying);
+    fall("archiver, outage", without, "ArchiveCatchesUp");
+    hold("archiver, outage", Archiver::new(scope));
 }
 
 // ---- large scopes, for the long run ----

@@ -53,6 +53,7 @@ pub fn options_for(mutant: Mutant) -> Options {
         | M::RestoreNotToldToProxy
         | M::CommitOverRestore
         | M::ArchiverNotReplaced
+        | M::FailedArchiversRest
         | M::WayBackRemoved
         | M::UnarchivedRemoved => Options::with_restores(),
         M::NoPackOnLowSpace | M::OldFileNotReleased | M::UselessPackRepeated => {

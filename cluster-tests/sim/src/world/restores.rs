@@ -22,6 +22,8 @@ const TURN_EVERY_US: u64 = 200_000;
 /// How far a commit's time may be ahead: the hosts' clocks differ by 5 s, and a node tolerates as much again.
 const AHEAD_US_MAX: u64 = 11_000_000;
 const REPLACED_WITHIN_US: u64 = 10_000_000;
+/// The shell adds its pause between two attempts, and their time limit.
+const RESUMED_WITHIN_US: u64 = 3_000_000;
 
 #[derive(Default)]
 pub(super) struct RestoreAndArchiveState {
@@ -35,6 +37,10 @@ pub(super) struct RestoreAndArchiveState {
     pub(super) has_asked_for_older_file: bool,
     /// The simulated storage of the archive does not answer.
     is_stalled: bool,
+    /// The nodes whose attempts the store refuses.
+    refused: BTreeSet<usize>,
+    /// When an upload has last succeeded.
+    written_at: u64,
     /// Node, generation and base hash of the files that were current while their nodes knew of the archive.
     needed: BTreeSet<(usize, u64, Hash)>,
     /// The base hashes of all files that have been each node's current one.
@@ -45,6 +51,7 @@ impl World {
     pub(super) fn restorer_turn(&mut self) {
         self.at(TURN_EVERY_US, Event::Restorer);
         self.restorer.is_stalled ^= self.rng.chance(100);
+        self.restorer.is_stalled &= self.restorer.refused.is_empty();
         (0..self.hosts.len()).for_each(|node| self.archive_turn(node));
         let by = self.rng.index(self.hosts.len());
         if self.restorer.orders.values().all(|orders| orders.url.is_empty()) {
@@ -142,8 +149,16 @@ impl World {
             return;
         }
         let was_short = self.hosts[node].medium.lock().was_short();
-        let RestoreAndArchiveState { orders, archived, is_limited, is_stalled, needed, .. } =
-            &mut self.restorer;
+        let RestoreAndArchiveState {
+            orders,
+            archived,
+            is_limited,
+            is_stalled,
+            needed,
+            refused,
+            written_at,
+            ..
+        } = &mut self.restorer;
         let orders = orders.get(&node).filter(|orders| !orders.url.is_empty());
         let current = self.ledger.current(node).map_or(0, |(generation, _)| generation);
         match self.ledger.seals_on(node) {
@@ -165,13 +180,16 @@ impl World {
             }
             None => needed.retain(|(of, ..)| *of != node),
         }
-        let report = orders.filter(|orders| orders.is_archiver && !*is_stalled).map(|orders| {
-            *archived = current.max(*archived);
-            ArchiveReport {
-                url_changed: orders.url_changed,
-                generation: *archived,
-                ..Default::default()
+        let tries = |orders: &&ArchiveOrders| orders.is_archiver || orders.is_standby;
+        let report = orders.filter(tries).filter(|_| !*is_stalled).map(|orders| {
+            let mut error = String::new();
+            if refused.contains(&node) {
+                error = "refused".into();
+            } else {
+                (*archived, *written_at) = (current.max(*archived), self.now);
             }
+            let (url_changed, generation) = (orders.url_changed, *archived);
+            ArchiveReport { url_changed, generation, error, ..Default::default() }
         });
         let verb = Some(Verb::ArchiveTurn(ArchiveTurn { report, ..Default::default() }));
         self.put(
@@ -222,5 +240,26 @@ impl World {
         self.count("archiver replaced");
         self.start(first);
         self.rest_equal();
+        self.last_outage();
+    }
+
+    /// The store refuses all nodes, and then works again for one that is not the archiver.
+    fn last_outage(&mut self) {
+        self.restorer.refused = (0..self.hosts.len()).collect();
+        self.until(self.now + REPLACED_WITHIN_US, |_| false);
+        let archiver = self.only_archiver();
+        let has_data = |node: &usize| self.ledger.current(*node).is_some();
+        let Some(node) = (0..self.hosts.len()).filter(has_data).find(|it| Some(*it) != archiver)
+        else {
+            return self.restorer.refused.clear();
+        };
+        self.restorer.refused.remove(&node);
+        let since = self.now;
+        assert!(
+            self.until(since + RESUMED_WITHIN_US, |world| world.restorer.written_at > since),
+            "violated ArchiveCatchesUp: the store works for n{}, and nothing is uploaded",
+            node + 1
+        );
+        self.restorer.refused.clear();
     }
 }

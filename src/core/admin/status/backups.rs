@@ -7,6 +7,7 @@ use crate::admin::render::format_ms_whole;
 use crate::admin::view::ClusterView;
 use crate::admin::{non_empty, rfc3339};
 use crate::control::{ARCHIVE_URL, Settings};
+use crate::types::NodeId;
 
 /// The copies outside of the cluster. They do not change the verdict.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -48,10 +49,16 @@ pub struct ArchiveStatus {
 
 /// The report of the node that has written the most to the currently configured archive.
 pub(in crate::admin) fn newest_archive_report(view: &ClusterView) -> Option<&ArchiveReport> {
-    let reports = view.heard.values().filter_map(|heard| heard.beat.report().archive.as_ref());
+    let reports =
+        view.heard.iter().filter_map(|(id, it)| Some((*id, it.beat.report().archive.as_ref()?)));
     let present =
-        reports.filter(|report| report.url_changed == view.state.setting_changed(ARCHIVE_URL));
-    present.max_by_key(|report| (report.generation, report.seq, report.wall_us))
+        reports.filter(|(_, report)| report.url_changed == view.state.setting_changed(ARCHIVE_URL));
+    // While all nodes fail, the status names the archiver, and so has its error.
+    let rank = |(id, report): &(NodeId, &ArchiveReport)| {
+        let is_failing_archiver = view.state.archiver() == Some(*id) && !report.error.is_empty();
+        (report.generation, report.seq, is_failing_archiver, report.wall_us)
+    };
+    present.max_by_key(rank).map(|(_, report)| report)
 }
 
 /// The time of the newest backup that any node knows of; 0 if there is none.

@@ -66,7 +66,23 @@ pub fn has_archiving_failed_recently(cx: &Context) -> bool {
     }
     let is_recent =
         cx.archive.report.as_ref().is_some_and(|(_, at)| cx.now.since_ms(*at) < ARCHIVE_FAILED_MS);
-    is_recent && own_archive_report(cx).is_some_and(|report| !report.error.is_empty())
+    // The shell does not repeat a report that stays the same.
+    let is_trying = cx.control.archiver() == Some(cx.setup.id) || is_standby(cx);
+    (is_recent || is_trying) && has_last_attempt_failed(cx)
+}
+
+fn has_last_attempt_failed(cx: &Context) -> bool {
+    own_archive_report(cx).is_some_and(|report| !report.error.is_empty())
+}
+
+/// After an outage, the store may work only for a node that has had its turn. That node finds out by an upload, which
+/// does no harm beside the archiver's. The leader then names it, and the history gets no entry for a failed attempt.
+fn is_standby(cx: &Context) -> bool {
+    let archiver = cx.control.archiver().filter(|archiver| *archiver != cx.setup.id);
+    let beat = archiver.and_then(|archiver| cx.peers.health().heartbeat(archiver));
+    has_last_attempt_failed(cx)
+        && beat.is_some_and(|beat| beat.archive_failed)
+        && !mutant!(FailedArchiversRest)
 }
 
 /// Whether this node would fail as the archiver. For the archiver itself, only its attempts count.
@@ -195,6 +211,7 @@ pub fn answer(request: &AdminRequest, cx: &mut Context) -> Option<AdminReply> {
         url: cx.settings.archive_url.clone(),
         url_changed: cx.control.setting_changed(ARCHIVE_URL),
         is_archiver: cx.control.archiver() == Some(cx.setup.id),
+        is_standby: is_standby(cx),
         settings,
         known: furthest_archive_report(cx).cloned(),
         backup_wall_us: cx.archive.last_backup_wall_us,

@@ -1,4 +1,5 @@
-//! Writes this node's files to the cluster's archive, while Raft names this node as the archiver.
+//! Writes this node's files to the cluster's archive, while Raft names this node as the archiver, or while both this
+//! node and the archiver have failed.
 //!
 //! One thread asks the core for its orders and reports to it. The uploads and the `upkeep` each have their own thread,
 //! so that a store that hangs delays nothing else. Neither is joined when it ends: writers of one history need no lock.
@@ -121,6 +122,8 @@ struct ArchiverAssignment {
     /// A pack has ended on a small disk. The nodes keep the older file until the next update, and may need its space.
     /// Or another directory is at the archive's path, and only an update can tell whose it is.
     needs_immediate_upload: AtomicBool,
+    /// False until the first attempt of a standby has ended. Its last failure counts until then.
+    has_report: AtomicBool,
     /// An update has succeeded in this term.
     has_uploaded: AtomicBool,
     /// `Writer::foreign_end`, until the core knows it.
@@ -165,7 +168,8 @@ fn follow_orders_from_core(core: &CoreClient, node: &OwnNode, log: &Logger) {
     let mut believed_time = TrustedTimeStore::open(directory);
     let mut generation = 0;
     while !core.gateway.is_closed() {
-        let present = term.as_ref().map(|term| term.health.current_report());
+        let reporting = term.as_ref().filter(|term| term.has_report.load(Ordering::Relaxed));
+        let present = reporting.map(|term| term.health.current_report());
         let report = if present == reported { None } else { present.clone() };
         // This is read after the report: once a divergence is stored, it is not compared again.
         let foreign_end = term.as_ref().and_then(|term| *lock(&term.foreign_end));
@@ -233,7 +237,7 @@ fn follow_orders_from_core(core: &CoreClient, node: &OwnNode, log: &Logger) {
             ended.has_ended.store(true, Ordering::Relaxed);
             former_term = Some(ended);
         }
-        if term.is_none() && orders.is_archiver {
+        if term.is_none() && (orders.is_archiver || orders.is_standby) {
             let pruning = match former_term.take() {
                 Some(former) if former.orders == orders => {
                     former.prune_state.fresh_with_last_attempt()
@@ -269,6 +273,7 @@ impl ArchiverAssignment {
         let term = Arc::new(ArchiverAssignment {
             health: ArchiveHealthTracker::new(&orders.url, known, &settings.archive_recipients),
             settings,
+            has_report: AtomicBool::new(orders.is_archiver),
             orders,
             core: core.clone(),
             node: node.clone(),
@@ -349,6 +354,7 @@ impl ArchiverAssignment {
         if self.health.record_failed_update(why) {
             warn!(self.log, "the archive can't be updated"; "url" => &self.orders.url, "why" => why);
         }
+        self.has_report.store(true, Ordering::Relaxed);
     }
 
     fn open_store(&self, patience: Patience) -> Result<Arc<dyn Store>> {
@@ -384,7 +390,7 @@ impl ArchiverAssignment {
                     self.health.clear_directory_missing();
                 }
                 // The upkeep does not wait for an upload to succeed, since a full store must be pruned first.
-                if may_prune && !has_upkeep {
+                if may_prune && !has_upkeep && self.orders.is_archiver {
                     let term = self.clone();
                     let store = self.open_store(Patience::QUIET)?;
                     spawn("archive upkeep", move || upkeep::run_maintenance_loop(&term, store))?;
@@ -516,6 +522,7 @@ impl ArchiveUploader {
         }
         self.archived_end = Some((newest.generation, newest.len));
         term.has_uploaded.store(true, Ordering::Relaxed);
+        term.has_report.store(true, Ordering::Relaxed);
         Ok(true)
     }
 
