@@ -60,7 +60,7 @@ pub use inspect::{RestorableInventory, RestorableRange, gap, inspect_archive, ne
 pub use names::{FolderName, Piece};
 pub use object::{PieceSummary, TransactionRef};
 pub(crate) use place::FormerRetention;
-pub use place::WriterPlace;
+pub use place::{OwnUploads, WriterPlace};
 pub(crate) use proof::ArchiveProof;
 pub(crate) use prune::prune;
 pub use reader::{Reader, RestoreError, RestorePoint, restore};

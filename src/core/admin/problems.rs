@@ -74,6 +74,7 @@ pub const PROBLEM_KINDS: &[ProblemKind] = &[
     problem_kind("archive_behind", Warning, archive::find_archive_lag),
     problem_kind("archive_not_shared", Warning, archive_directory::find_unusable_directory),
     problem_kind("archive_gap", Warning, archive::find_recent_archive_gap),
+    problem_kind("archive_taken_back", Warning, archive::find_recent_taking_back),
     problem_kind("archive_unverified", Warning, archive::find_overdue_verification),
     problem_kind("backup_refused", Warning, backup::find_refused_backup),
     problem_kind("backup_old", Warning, archive::find_outdated_backup),

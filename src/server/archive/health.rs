@@ -16,7 +16,7 @@ use super::folder::{FirstUpload, Folder, FolderRecipients};
 use super::inspect::{RestorableInventory, gap, inspect_listing};
 use super::names::FolderName;
 use super::object::split_off_store_error;
-use super::place::FormerRetention;
+use super::place::{FormerRetention, WriterPlace};
 use super::store::Store;
 use super::survey::ArchiveListing;
 use super::words::point;
@@ -161,6 +161,12 @@ impl ArchiveHealthTracker {
 
     pub(crate) fn record_divergence(&self, folder: &FolderName) {
         self.lock_report().diverged_folder = folder.to_string();
+    }
+
+    pub(crate) fn record_taken_back(&self, from: &WriterPlace, wall_us: u64) {
+        let mut report = self.lock_report();
+        report.displaced_writer = shortened(&from.to_string());
+        report.taken_back_wall_us = wall_us;
     }
 
     fn start_over_command(&self) -> String {

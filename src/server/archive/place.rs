@@ -1,4 +1,5 @@
-//! Who has written a piece. That tells a database from its copy on another host, which has the same origin.
+//! Who has written a piece. That tells a database from its copy, which has the same origin, and from the clone of its
+//! host, which also has the same host name and path.
 
 use std::fmt;
 use std::path::Path;
@@ -18,18 +19,39 @@ pub struct WriterPlace {
     pub directory: String,
     /// None for `replicate`.
     pub node: Option<String>,
+    /// A random id of the node's process. None for `replicate`, and before 0.10.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub process: Option<String>,
+}
+
+/// What a node's process knows once it has written a piece to an archive. It outlasts the process's writers.
+#[derive(Clone)]
+pub struct OwnUploads {
+    /// Who had written the piece before its first one. That process is the earlier start, whatever the clocks say.
+    pub(super) predecessor: Option<WriterPlace>,
+    /// Where its last update has ended.
+    pub(super) timeline: u32,
+    /// The last time at which the archive was found to have its history; 0 if that is not known.
+    pub(super) current_us: u64,
 }
 
 impl WriterPlace {
+    /// A node calls this once.
     pub fn on_this_host(directory: &Path, node: Option<&str>) -> WriterPlace {
         let directory = std::path::absolute(directory).unwrap_or_else(|_| directory.to_owned());
         let directory = directory.to_string_lossy().into_owned();
-        WriterPlace { host: HostSystemFiles::name(), directory, node: node.map(str::to_owned) }
+        let process = node.map(|_| format!("{:016x}", getrandom::u64().expect("a random number")));
+        let node = node.map(str::to_owned);
+        WriterPlace { host: HostSystemFiles::name(), directory, node, process }
     }
 
     /// Whether both are the same member in different places. It has moved, or one is a copy.
     pub(super) fn is_same_node_elsewhere(&self, other: &WriterPlace) -> bool {
-        self.node.is_some() && self.node == other.node && self != other
+        self.is_same_node(other) && (&self.host, &self.directory) != (&other.host, &other.directory)
+    }
+
+    pub(super) fn is_same_node(&self, other: &WriterPlace) -> bool {
+        self.node.is_some() && self.node == other.node
     }
 }
 

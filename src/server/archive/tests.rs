@@ -1,5 +1,6 @@
 //! Single stories of writers and restores. `property_tests` mixes them at random.
 
+mod clones;
 mod health;
 mod old;
 mod property;

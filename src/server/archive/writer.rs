@@ -4,15 +4,16 @@
 //! twice. A writer removes nothing, and only a folder's head is replaced.
 //!
 //! An update finds out where the archive ends (`looking`), decides whether the file continues it, and writes
-//! (`folders`). `pruning` is for `replicate`.
+//! (`folders`). `rivals` knows the copies of a node, and `pruning` is for `replicate`.
 
 mod folders;
 mod looking;
 mod pruning;
+mod rivals;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use crate::system::wall_us;
@@ -27,7 +28,7 @@ use super::bound_store::BoundStore;
 use super::folder::{Folder, FolderRecipients};
 use super::names::{BaseIdentity, FolderName, Piece};
 use super::object::{PieceSummary, SealAndChainTip};
-use super::place::WriterPlace;
+use super::place::{OwnUploads, WriterPlace};
 use super::proof::ArchiveProof;
 use super::relation::FileToFolderRelation::{Continues, Follows, GivenUp, Older, Unproved};
 use super::relation::{self, FileToArchive, FileToFolderRelation, file_contains_piece};
@@ -145,6 +146,10 @@ pub struct Writer {
     /// empty or older archive again.
     pub expected_end: Option<ExpectedArchiveEnd>,
     pub place: Option<WriterPlace>,
+    /// Shared by all writers of this process for this archive.
+    pub own_uploads: Arc<Mutex<Option<OwnUploads>>>,
+    /// The later start from which the last update has taken the archive back.
+    pub displaced_writer: Option<WriterPlace>,
     /// The newest folder, from an update that has found another history there until an update succeeds.
     pub diverged_folder: Option<FolderName>,
     /// An administrator lets a new timeline follow this one.
@@ -206,6 +211,8 @@ impl Writer {
             may_take_over_archive: false,
             expected_end: None,
             place: None,
+            own_uploads: Arc::default(),
+            displaced_writer: None,
             diverged_folder: None,
             taken_back_timeline: None,
             is_on_hold: false,
@@ -262,8 +269,15 @@ impl Writer {
     ) -> Result<WriteOutcome, WriteError> {
         self.bind_to_present_directory();
         let listing = self.current_listing(update);
-        let written =
-            listing.and_then(|listing| self.update_from_listing(listing, update, idle_us));
+        let written = listing.and_then(|listing| {
+            let last_writer =
+                listing.folders.last().and_then(|it| it.last_known_piece().1.writer.clone());
+            let written = self.update_from_listing(listing, update, idle_us)?;
+            if let WriteOutcome::Added(bytes) = written {
+                self.record_own_update(last_writer.map(|writer| *writer), bytes, update);
+            }
+            Ok(written)
+        });
         self.was_last_update_undecided = matches!(written, Ok(WriteOutcome::Undecided));
         self.must_verify_all_pieces &= !matches!(written, Ok(WriteOutcome::Added(_)));
         self.has_last_update_failed = matches!(written, Err(WriteError::Failed(_)));
@@ -332,7 +346,11 @@ impl Writer {
             self.cached_listing = Some(listing);
             return Ok(WriteOutcome::Undecided);
         }
-        if own_end.is_some_and(|last| (1..=self.given_up_wall_us).contains(&last.time_us)) {
+        let is_comparable = !is_other_cluster && listing.tie().is_none();
+        let later_start = if is_comparable { self.later_start_in(newest)? } else { None };
+        if later_start.is_some() {
+            self.diverged_folder = Some(newest.name.clone());
+        } else if own_end.is_some_and(|last| (1..=self.given_up_wall_us).contains(&last.time_us)) {
             // No rival has written the other history, so its states stay valid for their times.
             self.diverged_folder = None;
         } else if !is_rolled_back
@@ -357,16 +375,9 @@ impl Writer {
             }
         }
         let name = FolderName::new(timeline + 1, number + 1, base.clone(), file.database_id());
-        self.start_timeline(listing, name, update)
-    }
-
-    /// Whether a copy of this database may have written the end of the archive.
-    fn may_be_of_rival(&self, newest: &Folder) -> bool {
-        let places = self.place.as_ref().zip(newest.last_known_piece().1.writer.as_ref());
-        let is_news =
-            self.expected_end.as_ref().is_some_and(|expected| expected.is_passed_by(newest));
-        self.diverged_folder.is_some()
-            || is_news && places.is_some_and(|(own, last)| own.is_same_node_elsewhere(last))
+        let written = self.start_timeline(listing, name, update)?;
+        self.displaced_writer = later_start;
+        Ok(written)
     }
 
     fn start_timeline(

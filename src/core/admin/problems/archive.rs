@@ -16,8 +16,8 @@ const FIRST_UPLOAD_GRACE_S: f64 = 600.0;
 /// The time that a new archive has for its first verification.
 const FIRST_VERIFICATION_S: f64 = 12.0 * HOUR_S;
 const VERIFIED_AGE_S_MAX: f64 = 90.0 * DAY_S;
-/// Nobody can close a gap, so it is a problem for this long.
-const GAP_REPORT_DURATION_US: u64 = 6 * 3_600_000_000;
+/// Nobody can close a gap, or undo what a copy has written. So these are problems for this long.
+const EVENT_REPORT_DURATION_US: u64 = 6 * 3_600_000_000;
 const BACKUP_AGE_S_MAX: f64 = 2.0 * DAY_S;
 
 /// The finding of `examine`, if the cluster has an archive that it may write.
@@ -142,8 +142,24 @@ pub(super) fn find_recent_archive_gap(facts: &Facts<'_>) -> Vec<Finding> {
         let text = format!("The archive has a new gap {}.", archive.gap.as_ref()?);
         let found_us = newest_archive_report(facts.view)?.gap_found_wall_us;
         let why = "shows what can be restored. To prevent further gaps, raise keep.bytes, or enlarge the disks";
-        (facts.view.now_wall_us.abs_diff(found_us) < GAP_REPORT_DURATION_US)
+        (facts.view.now_wall_us.abs_diff(found_us) < EVENT_REPORT_DURATION_US)
             .then(|| Finding::new(text, list_archive(archive, why)))
+    })
+}
+
+pub(super) fn find_recent_taking_back(facts: &Facts<'_>) -> Vec<Finding> {
+    findings_for_archive(facts, |archive| {
+        let report = newest_archive_report(facts.view).filter(|it| it.taken_back_wall_us > 0)?;
+        let ago_us = facts.view.now_wall_us.abs_diff(report.taken_back_wall_us);
+        let text = format!(
+            "A copy of this database, such as a clone of its host, has written to the archive as {}. The archive was \
+             taken back {} ago, and has all commits of this database.",
+            report.displaced_writer,
+            age(ago_us as f64 / 1e6)
+        );
+        let why = "shows what the copy has written. Stop the copy, or make it a database of its own: run `packmaster \
+            ctl copy new-database --from-another-host` there, and not here";
+        (ago_us < EVENT_REPORT_DURATION_US).then(|| Finding::new(text, list_archive(archive, why)))
     })
 }
 

@@ -90,12 +90,8 @@ impl Writer {
             listed.peek()?.is_some() || !matches!(folder.read_head()?, Err(ObjectError::Missing));
         let head = has_several.then(|| self.put_head(&folder, &last, &summary)).transpose()?;
         // A restore by time must not get the states of a rival.
-        let own_end = self
-            .expected_end
-            .as_ref()
-            .filter(|end| self.diverged_folder.is_some() && end.current_us > 0);
-        let since_us =
-            own_end.map(|end| end.current_us).or(plan.first_newer_time_us).or(summary.current_us);
+        let own_until_us = self.own_history_until_us().filter(|_| self.diverged_folder.is_some());
+        let since_us = own_until_us.or(plan.first_newer_time_us).or(summary.current_us);
         let since_us = since_us.filter(|_| is_rollback);
         if !is_rollback
             && let Some((from, to)) = earlier.last_transaction().zip(summary.first_tx)

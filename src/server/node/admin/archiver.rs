@@ -14,6 +14,7 @@ mod service_hint;
 mod stored;
 mod upkeep;
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -46,7 +47,8 @@ use super::admin_gateway::AdminGateway;
 use super::files::{CommittedDataFiles, CoreClient, DataFile};
 use crate::archive::{
     self, ArchiveEncryptionKeys, ArchiveHealthTracker, ArchiveProof, ArchiveUpdateRequest, Audit,
-    FolderName, Patience, Store, UpToDateAt, WriteError, WriteOutcome, Writer, WriterPlace,
+    FolderName, OwnUploads, Patience, Store, UpToDateAt, WriteError, WriteOutcome, Writer,
+    WriterPlace,
 };
 use crate::config::Config;
 use crate::disk::durable;
@@ -83,7 +85,11 @@ pub(in crate::node) struct OwnNode {
     /// The directory of `serve` or `join`.
     home: Option<EnrolmentDirectory>,
     last_run: LastRun,
+    /// By `archive.url`.
+    uploads: Arc<Mutex<BTreeMap<String, SharedOwnUploads>>>,
 }
+
+type SharedOwnUploads = Arc<Mutex<Option<OwnUploads>>>;
 
 impl OwnNode {
     pub fn new(config: &Config) -> OwnNode {
@@ -92,6 +98,7 @@ impl OwnNode {
             place: WriterPlace::on_this_host(&config.data, Some(&config.me().name)),
             home: EnrolmentDirectory::from_node_config(config),
             last_run: LastRun::read(&config.data),
+            uploads: Arc::default(),
         }
     }
 
@@ -446,6 +453,8 @@ impl ArchiveUploader {
         let marker = std::fs::read_to_string(term.node.directory.join(TAKEOVER_MARKER_FILE));
         writer.may_take_over_archive = marker.is_ok_and(|url| url == term.orders.url);
         writer.place = Some(term.node.place.clone());
+        writer.own_uploads =
+            lock(&term.node.uploads).entry(term.orders.url.clone()).or_default().clone();
         writer.diverged_folder = FolderName::parse(&term.health.current_report().diverged_folder);
         writer.is_on_hold = term.orders.is_on_hold;
         writer.given_up_wall_us = term.orders.given_up_wall_us;
@@ -555,8 +564,10 @@ impl ArchiveUploader {
             Err(WriteError::NeedsRebase(why))
                 if let Some(folder) = &self.writer.diverged_folder =>
             {
-                // If the archive has had this node's history in this term, a copy of the node has written the rest.
-                let end = self.writer.foreign_end.take().filter(|_| self.archived_end.is_none());
+                // If the archive has had this process's history, a copy of the node has written the rest.
+                let was_own =
+                    self.archived_end.is_some() || lock(&self.writer.own_uploads).is_some();
+                let end = self.writer.foreign_end.take().filter(|_| !was_own);
                 if let Some(end) = end.filter(|end| !term.node.last_run.contains(end.time_us)) {
                     let (epoch, seq, time_us) = (end.epoch, end.seq, end.time_us);
                     *lock(&term.foreign_end) =
@@ -659,6 +670,11 @@ impl ArchiveUploader {
             is_file_replaced: false,
         };
         let written = self.writer.upload_missing(&update, IDLE_TIMESTAMP_INTERVAL_US);
+        if let Some(other) = self.writer.displaced_writer.take() {
+            warn!(term.log, "a copy of this database has started and written to the archive, which was taken back";
+                "copy" => %other);
+            term.health.record_taken_back(&other, term.cluster_time_now().wall_us);
+        }
         for remark in self.writer.take_user_messages() {
             warn!(term.log, "about the archive"; "url" => &term.orders.url, "what" => remark);
         }

@@ -106,6 +106,11 @@ const BESIDE_THE_VERDICT: &[(&str, Damage)] = &[
         archive.gap = "between 1 and 2".into();
         archive.gap_found_wall_us = archive.current_wall_us;
     }),
+    ("archive_taken_back", |view| {
+        let archive = archive(view);
+        archive.displaced_writer = "n1 on the host db1, in /srv/n1".into();
+        archive.taken_back_wall_us = archive.current_wall_us;
+    }),
     ("archive_not_shared", |view| {
         archive(view);
         report(view, 1).is_archive_unseen = true;
