@@ -34,8 +34,8 @@ use crate::tools::{command_line_with_flag, progress_bar_callback};
 
 /// Bytes that are scanned before they are written, few enough for the processor's cache.
 const SCAN_STEP_BYTES: u64 = 1 << 20;
-/// Greatest number of bytes that are buffered in memory, apart from those of a single read. A scan reads further ahead
-/// only to describe damage.
+/// After the base, a scan reads each transaction at once, and reads further ahead only to describe damage. So no further
+/// read is buffered once this many bytes are. An object of the base arrives in many reads, and is buffered whole.
 const BUFFERED_BYTES_MAX: usize = 64 << 20;
 
 /// Copies and verifies one state of the database, from whichever node can provide it.
@@ -335,6 +335,7 @@ struct BufferedSource {
     file_id_on_node: AtomicU32,
     /// Another node has the same bytes if its file has this transaction at the same place.
     last_transaction: Option<LastTransaction>,
+    base_end: u64,
     unwritten_bytes: Mutex<UnwrittenBytes>,
 }
 
@@ -350,7 +351,11 @@ impl BufferedSource {
     fn open(nodes: &Arc<Mutex<ClusterSource>>, file: &FileOffer) -> Result<Self, SourceError> {
         let last_transaction =
             LastTransaction::read_from_source(&mut *lock(nodes), file, file.len)?;
+        // The base is a transaction after the file's 8 magic bytes.
+        let mut base_len = [0; 8];
+        lock(nodes).read(file.id, 8, &mut base_len, 16)?;
         Ok(BufferedSource {
+            base_end: u64::from_be_bytes(base_len).saturating_add(16),
             cluster_source: nodes.clone(),
             file: file.clone(),
             file_id_on_node: file.id.into(),
@@ -447,7 +452,7 @@ impl ReadableFile for BufferedSource {
         }
         self.read_from_any_node(at, new)
             .map_err(|error| disk_error("read", self.name(), io::Error::other(error)))?;
-        if is_in_order && pending.bytes.len() < BUFFERED_BYTES_MAX {
+        if is_in_order && (at < self.base_end || pending.bytes.len() < BUFFERED_BYTES_MAX) {
             pending.bytes.extend_from_slice(new);
         }
         Ok(())
