@@ -43,10 +43,30 @@ pub fn write_line(to: impl Write, line: std::fmt::Arguments<'_>) {
 
 static OUTPUT_ERROR: OnceLock<String> = OnceLock::new();
 
+/// Standard output for a command with a verdict. No write fails, so the command reaches its verdict even if the reader
+/// has gone. Any other error makes it fail at its end.
+struct TolerantStdout;
+
+impl Write for TolerantStdout {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let _ = note_output_error(io::stdout().write_all(bytes));
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        let _ = note_output_error(io::stdout().flush());
+        Ok(())
+    }
+}
+
+/// Standard output for many lines. It is flushed when it is dropped, and its errors are handled as by [`print_line`].
+pub fn buffered_stdout() -> impl Write {
+    EscapingWriter(io::BufWriter::new(TolerantStdout))
+}
+
 /// Writes a line to standard output. The command goes on after an error, and fails at its end.
 pub fn print_line(line: std::fmt::Arguments<'_>) {
-    let _ =
-        note_output_error(EscapingWriter(io::stdout()).write_all(format!("{line}\n").as_bytes()));
+    write_line(TolerantStdout, line);
 }
 
 /// Lets the command fail at its end if this write to standard output has failed. Returns its argument.

@@ -1,7 +1,7 @@
 //! `packmaster replay`: runs a flight recording through the core again, and prints what happened.
 
 use std::fmt::{self, Write as _};
-use std::io::{self, Write};
+use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::mpsc::{Sender, channel};
@@ -11,7 +11,7 @@ use packmaster_core::admin::render::shell::printable;
 use packmaster_core::admin::rfc3339;
 use packmaster_core::recorder::{Outcome, Recording, Replayed, StepDescription};
 use packmaster_server::system::print_error_and_fail;
-use packmaster_server::terminal::EscapingWriter;
+use packmaster_server::terminal::buffered_stdout;
 use slog::{Drain, KV, Level, Logger, OwnedKVList, Record, o};
 
 #[derive(Debug, clap::Args)]
@@ -33,8 +33,7 @@ pub struct Args {
 pub fn run(args: &Args) -> ExitCode {
     let path = &args.recording;
     let file = std::fs::read(path).with_context(|| format!("read {}", path.display()));
-    let output = || EscapingWriter(io::BufWriter::new(io::stdout()));
-    match file.and_then(|file| replay_and_write_trace(file, args.all, &mut output())) {
+    match file.and_then(|file| replay_and_write_trace(file, args.all, &mut buffered_stdout())) {
         Ok(Outcome::Same | Outcome::Survived) => ExitCode::SUCCESS,
         Ok(_) => ExitCode::FAILURE,
         Err(error) => print_error_and_fail("packmaster replay", format!("{error:#}")),

@@ -4,7 +4,6 @@
 //! node. `adopt`, `pack` and `repair` write, and hold the same lock as a stock Durus server. Results go to standard
 //! output, messages to standard error.
 
-use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -131,11 +130,8 @@ pub fn run(args: Args) -> ExitCode {
         Verb::Import(args) => import::import(&args).map(|()| 0),
         Verb::Serve(args) => serve::serve_file_read_only(&args).map(|()| 0),
     };
-    let is_broken_pipe = |error: &io::Error| error.kind() == io::ErrorKind::BrokenPipe;
     match result {
         Ok(status) => ExitCode::from(status),
-        // The reader has closed the pipe (`| head`).
-        Err(error) if error.downcast_ref().is_some_and(is_broken_pipe) => ExitCode::SUCCESS,
         Err(error) => {
             errln!("{}", error_text(&error));
             ExitCode::FAILURE

@@ -1,6 +1,5 @@
 //! `packmaster config`: print an example, check a file.
 
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -91,7 +90,7 @@ fn print_check_result(file: &Path, what: &str, findings: Vec<HostConfigProblem>)
     ExitCode::SUCCESS
 }
 
-/// Prints `text`. Avoids `print!`, which panics if the reader has closed the pipe.
 fn write_to_stdout(text: &str) -> ExitCode {
-    ExitCode::from(u8::from(std::io::stdout().write_all(text.as_bytes()).is_err()))
+    crate::outln!("{}", text.trim_suffix('\n'));
+    ExitCode::SUCCESS
 }

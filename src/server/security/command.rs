@@ -1,6 +1,5 @@
 //! `packmaster cert`: issues and shows certificates.
 
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -15,7 +14,6 @@ use super::{
     Authority, DAY, NewCertificate, PemFilePaths, Result, Role, SecurityError, owner_pem_paths,
 };
 use crate::system::print_error_and_fail;
-use crate::terminal::EscapingWriter;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -122,8 +120,7 @@ pub fn run(args: Args) -> ExitCode {
     };
     match done {
         Ok(text) => {
-            // The reader may have closed the pipe.
-            let _ = writeln!(EscapingWriter(std::io::stdout()), "{text}");
+            crate::outln!("{text}");
             ExitCode::SUCCESS
         }
         Err(error) => print_error_and_fail("packmaster cert", error),

@@ -1,14 +1,14 @@
 //! `packmaster shelf diff`: what has changed between two files, or between two points in time of one file.
 
 use std::collections::BTreeMap;
-use std::io::{self, Write};
+use std::io::Write;
 use std::path::PathBuf;
 
 use anyhow::Result;
 use packmaster_core::pack::layout::ObjectLocations;
 use packmaster_core::types::Oid;
 use packmaster_server::errln;
-use packmaster_server::terminal::EscapingWriter;
+use packmaster_server::terminal::buffered_stdout;
 use serde_json::json;
 
 use super::OutputFormat;
@@ -56,7 +56,7 @@ pub fn print_object_differences(args: &Args) -> Result<()> {
     if args.output == OutputFormat::Table {
         errln!("from {} to {}", past::describe(&old), past::describe(&new));
     }
-    let mut out = EscapingWriter(io::BufWriter::new(io::stdout().lock()));
+    let mut out = buffered_stdout();
     let mut classes: BTreeMap<String, [u64; 3]> = BTreeMap::new();
     for_each_changed_object(&mut old, &mut new, &mut |oid, change, class| {
         classes.entry(class.clone()).or_default()[change as usize] += 1;

@@ -1,7 +1,7 @@
 //! `packmaster shelf log`: lists the transactions of a file, optionally only some of them.
 
 use std::collections::VecDeque;
-use std::io::{self, Write};
+use std::io::Write;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use packmaster_core::admin::rfc3339;
 use packmaster_core::shelf::{ScanItem, TornTail, TransactionKind, TxMeta, TxRecordLocation};
 use packmaster_core::storage::DiskFile;
 use packmaster_core::types::Tip;
-use packmaster_server::terminal::EscapingWriter;
+use packmaster_server::terminal::buffered_stdout;
 use serde::Serialize;
 
 use super::past::{PointInTime, class_name, parse_oid};
@@ -172,7 +172,7 @@ pub fn list_transactions(args: &Args) -> Result<()> {
 }
 
 fn print_transaction_rows(rows: &VecDeque<TransactionRow>, output: OutputFormat) -> Result<()> {
-    let mut out = EscapingWriter(io::BufWriter::new(io::stdout().lock()));
+    let mut out = buffered_stdout();
     match output {
         OutputFormat::Json => {
             for row in rows {

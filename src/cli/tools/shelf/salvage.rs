@@ -1,6 +1,5 @@
 //! `packmaster shelf salvage`: writes the intact data of a damaged file to a new one, once the user accepts the loss.
 
-use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail};
@@ -11,8 +10,8 @@ use packmaster_core::storage::Disk;
 use packmaster_core::storage::task::CURRENT;
 use packmaster_core::types::Generation;
 use packmaster_server::disk::posix::PosixDisk;
+use packmaster_server::outln;
 use packmaster_server::salvage::{DamagedFileReader, SalvagedFileContent};
-use packmaster_server::terminal::EscapingWriter;
 use serde_json::json;
 
 use super::OutputFormat;
@@ -80,8 +79,8 @@ pub fn salvage_damaged_file(args: &Args) -> Result<()> {
     json["outcome"] = json!(outcome);
     json["next"] = json!(next);
     match args.output {
-        OutputFormat::Table => writeln!(EscapingWriter(io::stdout().lock()), "{text}")?,
-        OutputFormat::Json => writeln!(EscapingWriter(io::stdout().lock()), "{json:#}")?,
+        OutputFormat::Table => outln!("{text}"),
+        OutputFormat::Json => outln!("{json:#}"),
     }
     if writes && !is_accepted {
         let loss = &report.loss_to_confirm;

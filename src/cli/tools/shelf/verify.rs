@@ -1,6 +1,6 @@
 //! `packmaster shelf verify`: reports the state of a file, where it is damaged, and which command helps.
 
-use std::io::{self, Write};
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use packmaster_core::storage::{CHECK_BLOCK, Disk, DiskFile};
 use packmaster_core::types::{Chain, Oid, Seq};
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::errln;
-use packmaster_server::terminal::EscapingWriter;
+use packmaster_server::terminal::buffered_stdout;
 
 use super::past::{self, PointInTime, class_name};
 use super::proof::{FileVerificationResult, HashMismatch, verify_hashes_in_parallel};
@@ -142,7 +142,7 @@ fn verdict_and_remedy(scan: &Scan, end: &ScanResult) -> (String, Option<Suggeste
 pub fn verify_and_print_result(args: &Args) -> Result<u8> {
     let Args { file: path, restore_check } = args;
     let file = open_read_only(path)?;
-    let mut out = EscapingWriter(io::stdout().lock());
+    let mut out = buffered_stdout();
     let diagnosis = verify_and_diagnose_file(&file, &progress_bar());
     if let Err(error) = &diagnosis
         && let Some(ShelfError::Corrupt { offset, seq, .. }) = error.downcast_ref()
@@ -154,6 +154,7 @@ pub fn verify_and_print_result(args: &Args) -> Result<u8> {
     let FileDiagnosis { verdict, state, next } = diagnosis?;
     let name = path.display().to_string();
     writeln!(out, "{name}: {verdict}: {state}")?;
+    out.flush()?;
     match next {
         None if *restore_check => check_references_from_root(path, &mut out),
         None => Ok(0),

@@ -1,6 +1,6 @@
 //! `packmaster shelf show`, `history` and `blame`: the states of one object, and which transactions changed it.
 
-use std::io::{self, Write};
+use std::io::Write;
 use std::path::PathBuf;
 
 use anyhow::{Result, bail};
@@ -8,7 +8,7 @@ use packmaster_core::admin::rfc3339;
 use packmaster_core::shelf::{ScanItem, refs};
 use packmaster_core::types::Oid;
 use packmaster_server::pickle::Reader;
-use packmaster_server::terminal::EscapingWriter;
+use packmaster_server::terminal::buffered_stdout;
 use serde_json::json;
 
 use super::past::{PointInTime, class_name, parse_oid};
@@ -109,7 +109,7 @@ pub fn print_object_state(args: &Args) -> Result<()> {
     let (class, lines) = version.class_and_state_lines();
     let refs: Vec<u64> = refs(&version.record)?.map(|oid| oid.0).collect();
     let bytes = version.record.len();
-    let mut out = EscapingWriter(io::stdout().lock());
+    let mut out = buffered_stdout();
     if args.output == OutputFormat::Json {
         let ObjectVersion { seq, commit_time_text: time, .. } = version;
         let object = json!({
@@ -130,7 +130,7 @@ pub fn print_object_state(args: &Args) -> Result<()> {
 }
 
 pub fn print_object_history(args: &Args) -> Result<()> {
-    let mut out = EscapingWriter(io::BufWriter::new(io::stdout().lock()));
+    let mut out = buffered_stdout();
     for version in read_object_versions(args)? {
         let class = class_name(&version.record)?;
         let bytes = version.record.len();
@@ -158,7 +158,7 @@ pub fn print_blame(args: &Args) -> Result<()> {
             blamed.push(known.map_or((nth, line), |known| before.remove(known)));
         }
     }
-    let mut out = EscapingWriter(io::BufWriter::new(io::stdout().lock()));
+    let mut out = buffered_stdout();
     for (nth, line) in blamed {
         let version = &versions[nth];
         if args.output == OutputFormat::Json {
