@@ -72,11 +72,13 @@ pub fn refusal(id: u64, message: impl Into<String>) -> AdminReply {
 
 /// RFC 3339 in UTC with milliseconds; `None` for 0, which means "never".
 pub fn rfc3339(wall_us: u64) -> Option<String> {
-    if wall_us == 0 {
-        return None;
-    }
-    let nanos = i128::from(wall_us / 1000) * 1_000_000;
-    OffsetDateTime::from_unix_timestamp_nanos(nanos).ok()?.format(&Rfc3339).ok()
+    exact_rfc3339(wall_us - wall_us % 1000)
+}
+
+/// Like [`rfc3339`], with microseconds, for the time of a transaction. `--at-time` with this text includes it.
+pub fn exact_rfc3339(wall_us: u64) -> Option<String> {
+    let time = OffsetDateTime::from_unix_timestamp_nanos(i128::from(wall_us) * 1000).ok();
+    time.filter(|_| wall_us > 0)?.format(&Rfc3339).ok()
 }
 
 /// An empty string in a message means that there is none.

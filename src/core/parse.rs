@@ -26,13 +26,13 @@ pub enum ParseError {
     #[error("the unit is missing: write {0}ms, {0}s, {0}min or {0}h")]
     NoUnit(u64),
     #[error(
-        "expected a time: 2026-12-19T14:00:00+01:00, \"2026-12-19 14:00\" (UTC), or a duration such as 2h"
+        "expected a time: 2026-12-19T14:00:00+01:00, \"2026-12-19 14:00 UTC\", or a duration such as 2h"
     )]
     Moment,
     #[error("day and month may be in either order: write YEAR-MONTH-DAY, such as 2026-12-19")]
     DayOrMonth,
     #[error(
-        "the day is missing: write it first, such as \"2026-12-19 14:00\", or give a duration such as 2h"
+        "the day is missing: write it first, such as \"2026-12-19 14:00 UTC\", or give a duration such as 2h"
     )]
     NoDay,
     #[error("names of time zones are ambiguous: write UTC, or the offset, such as +01:00")]
@@ -105,8 +105,8 @@ pub fn point_in_time_us(text: &str, now_us: u64, side: TimeDirection) -> Result<
     };
     let span_us = match duration(span) {
         Ok(span) => span.as_micros() as u64,
-        Err(ParseError::Duration) => return parse_date_us(&text.to_ascii_uppercase()),
-        Err(ParseError::NoUnit(_)) if let Ok(time_us) = parse_date_us(text) => return Ok(time_us),
+        Err(ParseError::Duration) => return Ok(parse_date(text)?.time_us),
+        Err(ParseError::NoUnit(_)) if let Ok(date) = parse_date(text) => return Ok(date.time_us),
         Err(other) => return Err(other),
     };
     Ok(if side == TimeDirection::Past {
@@ -116,7 +116,18 @@ pub fn point_in_time_us(text: &str, now_us: u64, side: TimeDirection) -> Result<
     })
 }
 
-fn parse_date_us(text: &str) -> Result<u64, ParseError> {
+/// Whether this is a date that names no zone. It then means UTC only to somebody whose clock shows UTC.
+pub fn is_date_without_zone(text: &str) -> bool {
+    parse_date(text.trim()).is_ok_and(|date| !date.has_zone)
+}
+
+struct ParsedDate {
+    time_us: u64,
+    has_zone: bool,
+}
+
+fn parse_date(text: &str) -> Result<ParsedDate, ParseError> {
+    let text = text.to_ascii_uppercase();
     const DAY: StaticFormatDescription =
         format_description!(version = 2, "[year][optional [-]][month][optional [-]][day]");
     const CLOCK: StaticFormatDescription = format_description!(
@@ -153,7 +164,8 @@ fn parse_date_us(text: &str) -> Result<u64, ParseError> {
             offset => UtcOffset::parse(offset, OFFSET).map_err(|_| ParseError::Moment)?,
         };
     let time = day.with_time(clock.map_err(|_| ParseError::Moment)?).assume_offset(offset);
-    Ok(u64::try_from(time.unix_timestamp_nanos() / 1000).unwrap_or(0))
+    let time_us = u64::try_from(time.unix_timestamp_nanos() / 1000).unwrap_or(0);
+    Ok(ParsedDate { time_us, has_zone: !zone.is_empty() })
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use packmaster_core::admin::rfc3339;
+use packmaster_core::admin::exact_rfc3339;
 use packmaster_core::clock::{CLOCK_SKEW_US_MAX, is_time_marked_wrong};
 use packmaster_core::shelf::{Moment, Scan, ScanItem, ScanStepResult};
 use packmaster_core::storage::DiskFile;
@@ -35,7 +35,7 @@ const SCAN_STEP_BYTES: u64 = 1 << 20;
      or this host's clock is wrong. Choose the state with --at-seq {first_seq} (the last commit with a trusted time) \
      up to --at-seq {last_suspect_seq}, or a later seq if a pack or a restore has followed. `packmaster ctl history \
      --commits` and `packmaster shelf log` list the commits",
-    time = rfc3339(*wrong_time_us).unwrap_or_default()
+    time = exact_rfc3339(*wrong_time_us).unwrap_or_default()
 )]
 pub struct UntrustedTimesError {
     first_seq: u64,

@@ -1,9 +1,12 @@
 //! Parses points in time on the command line. Each parser prints to standard error how it has understood its text.
 
 use anyhow::{Result, bail};
+use chrono::{
+    DateTime, Days, FixedOffset, Local, MappedLocalTime, Offset, SecondsFormat, TimeZone, Utc,
+};
+use packmaster_core::admin::exact_rfc3339;
 use packmaster_core::admin::render::format_ms_whole;
-use packmaster_core::admin::rfc3339;
-use packmaster_core::parse::{TimeDirection, point_in_time_us};
+use packmaster_core::parse::{TimeDirection, is_date_without_zone, point_in_time_us};
 use packmaster_server::errln;
 use packmaster_server::own_command::ABSOLUTE_AT_TIME;
 use packmaster_server::system::wall_us;
@@ -53,7 +56,7 @@ impl PastTime {
 /// Like `parse_time_us`, but remembers whether the time is relative.
 pub(crate) fn parse_date_or_time_ago(text: &str) -> Result<PastTime> {
     let now = wall_us();
-    let time = point_in_time_us(text, now, TimeDirection::Past)?;
+    let time = parse_unambiguous_us(text, now, TimeDirection::Past)?;
     let is_relative = point_in_time_us(text, now + 1, TimeDirection::Past)? != time;
     Ok(PastTime { time_us: print_and_return_time(text, time, now), is_relative })
 }
@@ -61,10 +64,10 @@ pub(crate) fn parse_date_or_time_ago(text: &str) -> Result<PastTime> {
 /// Parses the time of an earlier state. Rejects a future time, whose state is not known yet.
 pub(crate) fn parse_time_refusing_future(text: &str) -> Result<PastTime> {
     let now = wall_us();
-    let time = point_in_time_us(text, now, TimeDirection::Past)?;
+    let time = parse_unambiguous_us(text, now, TimeDirection::Past)?;
     if time > now {
         let [time, now] = [time, now].map(format_rfc3339);
-        bail!("{time} is in the future: it is now {now}, and a time without a zone counts as UTC");
+        bail!("{time} is in the future: it is now {now}");
     }
     let time = parse_date_or_time_ago(text)?;
     if time.is_relative {
@@ -76,8 +79,41 @@ pub(crate) fn parse_time_refusing_future(text: &str) -> Result<PastTime> {
 /// Like `parse_time_us`, but a duration counts forward from now. Never returns 0.
 pub(crate) fn parse_future_time_us(text: &str) -> Result<u64> {
     let now = wall_us();
-    let time = point_in_time_us(text, now, TimeDirection::Future)?;
+    let time = parse_unambiguous_us(text, now, TimeDirection::Future)?;
     Ok(print_and_return_time(text, time, now).max(1))
+}
+
+fn parse_unambiguous_us(text: &str, now_us: u64, side: TimeDirection) -> Result<u64> {
+    let time_us = point_in_time_us(text, now_us, side)?;
+    if is_date_without_zone(text) {
+        refuse_unless_utc(time_us, now_us, &Local)?;
+    }
+    Ok(time_us)
+}
+
+/// `time_us` is a date without a zone, read as UTC. A zone that agrees with UTC only in winter counts as another one, so
+/// that a script does not begin to fail in spring.
+fn refuse_unless_utc(time_us: u64, now_us: u64, zone: &impl TimeZone) -> Result<()> {
+    let date = |time_us: u64| DateTime::from_timestamp_micros(time_us as i64).unwrap_or_default();
+    let wall = date(time_us).naive_utc();
+    let seasons = (0..4).map(|season| date(now_us).naive_utc() - Days::new(91 * season));
+    if seasons.chain([wall]).all(|time| zone.offset_from_utc_datetime(&time).fix() == Utc.fix()) {
+        return Ok(());
+    }
+    let with = |offset: FixedOffset| format!("{}{offset}", wall.format("%Y-%m-%dT%H:%M:%S%.f"));
+    // When the clocks change, a time on the wall occurs twice, or never.
+    let local = match zone.offset_from_local_datetime(&wall) {
+        MappedLocalTime::Single(offset) => with(offset.fix()),
+        MappedLocalTime::Ambiguous(one, other) => {
+            format!("{} or {}", with(one.fix()), with(other.fix()))
+        }
+        MappedLocalTime::None => with(zone.offset_from_utc_datetime(&wall).fix()),
+    };
+    bail!(
+        "this host's time zone is not UTC, so the time needs a zone. For local time, write {local}. For UTC, write \
+         {}",
+        date(time_us).to_rfc3339_opts(SecondsFormat::AutoSi, true)
+    )
 }
 
 fn print_and_return_time(text: &str, time: u64, now: u64) -> u64 {
@@ -88,7 +124,7 @@ fn print_and_return_time(text: &str, time: u64, now: u64) -> u64 {
 }
 
 fn format_rfc3339(time_us: u64) -> String {
-    rfc3339(time_us.max(1)).unwrap_or_default()
+    exact_rfc3339(time_us.max(1)).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -114,16 +150,31 @@ mod tests {
             let client = Client::new(vec![node.address.clone()], crate::TEST_WAIT_LIMIT);
             let since_us = parse_date_or_time_ago("2days").unwrap().to_cluster_time_us(&client);
             assert!(since_us.abs_diff(cluster_us - 2 * DAY_US) < DAY_US / 24);
-            let date = parse_date_or_time_ago("2020-01-01").unwrap();
+            let date = parse_date_or_time_ago("2020-01-01Z").unwrap();
             assert_eq!(date.to_cluster_time_us(&client), date.time_us);
         }
     }
 
     #[test]
+    fn both_spellings_of_a_time_without_a_zone_can_be_pasted() {
+        let parse = |text| point_in_time_us(text, 0, TimeDirection::Past).unwrap();
+        let time_us = parse("2026-12-19 14:00:00.25");
+        refuse_unless_utc(time_us, time_us, &Utc).unwrap();
+        let west = FixedOffset::west_opt(5 * 3600).unwrap();
+        let why = refuse_unless_utc(time_us, time_us, &west).unwrap_err().to_string();
+        let (local, utc) = ("2026-12-19T14:00:00.250-05:00", "2026-12-19T14:00:00.250Z");
+        assert!(why.contains(local) && why.contains(utc), "{why}");
+        assert_eq!([parse(local), parse(utc)], [time_us + 5 * 3_600_000_000, time_us]);
+        let texts =
+            ["2026-12-19", "20261219", " 2026-12-19t14:00 ", local, utc, "2026-12-19 utc", "2h"];
+        assert_eq!(texts.map(is_date_without_zone), [true, true, true, false, false, false, false]);
+    }
+
+    #[test]
     fn an_earlier_state_cannot_be_in_the_future() {
         assert!(parse_time_refusing_future("0s").unwrap().is_relative);
-        assert!(!parse_time_refusing_future("2020-01-01").unwrap().is_relative);
-        for text in ["2999-01-01", "in 1h"] {
+        assert!(!parse_time_refusing_future("2020-01-01Z").unwrap().is_relative);
+        for text in ["2999-01-01Z", "in 1h"] {
             assert!(
                 parse_time_refusing_future(text).unwrap_err().to_string().contains("in the future")
             );

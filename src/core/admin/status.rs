@@ -214,7 +214,7 @@ fn node_status(view: &ClusterView, member: &Member) -> NodeStatus {
         raft_voter: view.state.raft_voters().contains(&id),
         has_no_votes: beat.rejoins,
         may_be_master: member.may_be_master && member.role == Role::Voter,
-        tip_time: rfc3339(beat.report().tip_wall_us),
+        tip_time: super::exact_rfc3339(beat.report().tip_wall_us),
         certificate: certificate::certificate(view, id),
         duplicate_address: view.duplicate_addresses.get(&id).cloned(),
         can_use_archive: problems::archive_directory::can_use_directory(view, beat.report()),

@@ -2,9 +2,9 @@
 
 use super::identity;
 use super::orphans::{HEADER_BYTES_MAX, ORPHANS_DIRECTORY, OrphanFileHeader};
+use crate::admin::exact_rfc3339;
 use crate::admin::model::words::NodeRole;
 use crate::admin::model::{ElectionPhaseStatus, NodeStatus, Status};
-use crate::admin::rfc3339;
 use crate::control::State;
 use crate::datadir::rescue;
 use crate::replication::quorum::Durability;
@@ -231,7 +231,7 @@ fn read_stopped_node(place: &str, disk: &dyn Disk) -> Result<Survivor, RescueRef
         name,
         tip,
         generation: files.shelf.as_ref().map_or(Generation(0), Shelf::generation),
-        tip_time: files.shelf.as_ref().and_then(|shelf| rfc3339(shelf.last_time_us())),
+        tip_time: files.shelf.as_ref().and_then(|shelf| exact_rfc3339(shelf.last_time_us())),
         newest_known_epoch: epochs.into_iter().flatten().max().unwrap_or_default(),
         problems,
         orphan_files: list_orphan_files(disk).map_err(refusal_from_error)?,

@@ -12,7 +12,7 @@ use super::survivor::{
     ClusterKnowledge, RescueRefusal, StoppedNodeFiles, Survivor, SurvivorRunState,
     refusal_from_error,
 };
-use crate::admin::rfc3339;
+use crate::admin::exact_rfc3339;
 use crate::control::State;
 use crate::replication::quorum::majority;
 use crate::shelf::{Shelf, ShelfError, TransactionKind, TxMeta, parse, split_transactions};
@@ -273,7 +273,7 @@ impl MissingData {
         }
         let listed = self.txs_on_other_survivors.iter().take(LISTED_TRANSACTIONS_MAX);
         for MissingTransaction { meta, objects, survivor_name: at } in listed {
-            let time = rfc3339(meta.time_us).unwrap_or_default();
+            let time = exact_rfc3339(meta.time_us).unwrap_or_default();
             let seq = meta.seq;
             let id = meta.commit_id;
             let _ = write!(
@@ -295,7 +295,7 @@ impl MissingData {
     /// Describes the loss as JSON, for scripts.
     pub fn to_json(&self) -> serde_json::Value {
         let lost = |MissingTransaction { meta, objects, survivor_name }: &MissingTransaction| {
-            json!({"seq": meta.seq.0, "epoch": meta.epoch.0, "time": rfc3339(meta.time_us),
+            json!({"seq": meta.seq.0, "epoch": meta.epoch.0, "time": exact_rfc3339(meta.time_us),
                 "commit_id": meta.commit_id.to_string(), "objects": objects, "only_on": survivor_name})
         };
         let transactions: Vec<_> = self.txs_on_other_survivors.iter().map(lost).collect();

@@ -10,7 +10,7 @@ use super::{
     FileOffer, Replica, ReplicaError, Report, SharedSource, TAIL_BYTES, UpdateMethod, locked,
     partial_file_name,
 };
-use crate::admin::rfc3339;
+use crate::admin::exact_rfc3339;
 use crate::shelf::{Moment, Scan, ScanItem, ScanResumePoint, ScanStepResult, hash_file_prefix};
 use crate::storage::{DiskError, DiskFile};
 
@@ -57,7 +57,7 @@ impl PullOutcome {
             let why = "the source is a plain Durus file, which contains neither seqs nor times";
             return Some(why.to_owned());
         };
-        let time = rfc3339(self.resume_point.time_us).map(|time| format!(" of {time}"));
+        let time = exact_rfc3339(self.resume_point.time_us).map(|time| format!(" of {time}"));
         let state = format!("seq {}{}", tip.seq, time.unwrap_or_default());
         match moment {
             Moment::Seq(seq) if seq != tip.seq && is_newest_file => {

@@ -19,7 +19,7 @@ use sha1::{Digest, Sha1};
 use super::pull::CopyRange;
 use super::state::ReplicaState;
 use super::{FileOffer, Replica, ReplicaError, SharedSource, SourceError, locked};
-use crate::admin::rfc3339;
+use crate::admin::exact_rfc3339;
 use crate::pack::layout::ObjectLocations;
 use crate::shelf::{
     CHAIN_RECORD_LEN, MAP_HEAD, Moment, OffsetMap, OffsetMapLayout, PREFIX, SEAL_RECORD_LEN, Scan,
@@ -206,7 +206,7 @@ pub fn file_at<'a>(
         }
     }
     let meta = oldest.ok_or_else(|| SourceError::Lost("the source has no file".to_owned()))?;
-    let time = rfc3339(meta.time_us).map_or_default(|time| format!(" of {time}"));
+    let time = exact_rfc3339(meta.time_us).map_or_default(|time| format!(" of {time}"));
     Err(ReplicaError::Refused(format!("the oldest available state is seq {}{time}", meta.seq)))
 }
 

@@ -7,9 +7,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use packmaster_core::admin::exact_rfc3339;
 use packmaster_core::admin::listings::top::class_of;
 use packmaster_core::admin::render::shell::printable;
-use packmaster_core::admin::rfc3339;
 use packmaster_core::shelf::{OidMap, ShelfError, refs};
 use packmaster_core::storage::DiskError;
 use packmaster_core::storage::task::generation_of;
@@ -216,7 +216,7 @@ impl SalvagedFileContent {
         SalvagedRecordOrigin {
             offset,
             seq: stamp.map(|stamp| stamp.seq.0),
-            time: stamp.and_then(|stamp| rfc3339(stamp.time_us)),
+            time: stamp.and_then(|stamp| exact_rfc3339(stamp.time_us)),
         }
     }
 }

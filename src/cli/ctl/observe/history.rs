@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use packmaster_core::admin::listings::history::{Decision, History};
 use packmaster_core::admin::render::shell::printable;
-use packmaster_core::admin::{render, rfc3339};
+use packmaster_core::admin::{exact_rfc3339, render};
 use packmaster_core::control::AUTOMATIC;
 use packmaster_proto::admin::plan_restore::State;
 use packmaster_server::config::OutputFormat;
@@ -32,7 +32,7 @@ pub struct Args {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..),
         conflicts_with_all = ["since", "follow"])]
     explain: Option<u64>,
-    /// Start at this time: 2h ago, or "2026-12-19 14:00" (UTC)
+    /// Start at this time: 2h ago, or "2026-12-19 14:00 UTC"
     #[arg(long, value_name = "T", value_parser = parse_date_or_time_ago)]
     since: Option<PastTime>,
     /// Print a line for each decision, also new ones, until interrupted; as JSON, one object in each line
@@ -84,16 +84,16 @@ fn list_commits(client: &Client, since_us: u64) -> Result<CtlOutput, Failure> {
         .discarded_commits
         .unwrap_or_default();
     let left_out = commits.count - commits.listed.len() as u64;
-    let mut text = format!("{:>10}  {:24}  {:>7}  CLASSES", "SEQ", "TIME", "OBJECTS");
+    let mut text = format!("{:>10}  {:27}  {:>7}  CLASSES", "SEQ", "TIME", "OBJECTS");
     let mut rows = Vec::new();
     for ListedCommit { seq_and_time, object_count, classes, is_already_discarded } in commits.listed
     {
         let seq = seq_and_time.seq;
-        let time = rfc3339(seq_and_time.time_us).unwrap_or_default();
+        let time = exact_rfc3339(seq_and_time.time_us).unwrap_or_default();
         rows.push(json!({"seq": seq, "time": time, "objects": object_count, "classes": classes,
             "given_up": is_already_discarded}));
         let classes = printable(&Vec::from_iter(classes).join(" "));
-        text += &format!("\n{seq:>10}  {time:24}  {object_count:>7}  {classes}");
+        text += &format!("\n{seq:>10}  {time:27}  {object_count:>7}  {classes}");
         if is_already_discarded {
             text += "  (discarded by a restore)";
         }

@@ -8,7 +8,7 @@ use crate::tools::moments::parse_future_time_us;
 #[derive(Debug, Default, clap::Args)]
 #[group(multiple = false, conflicts_with_all = ["force", "accept_loss"])]
 pub struct PromoteScheduleArgs {
-    /// Promote later: at 2027-01-09T03:00:00+01:00, at "2027-01-09 02:00" (UTC), or after a time such as 2h
+    /// Promote later: at 2027-01-09T03:00:00+01:00, at "2027-01-09 02:00 UTC", or after a time such as 2h
     #[arg(long, value_name = "T", value_parser = parse_future_time_us)]
     at: Option<u64>,
     /// Promote when nothing was committed for 2 seconds, and no pack is in progress

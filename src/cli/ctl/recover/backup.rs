@@ -23,9 +23,9 @@ use std::time::Duration;
 use indicatif::HumanBytes;
 use lineage::LineageChecker;
 use name::BackupFreshness;
+use packmaster_core::admin::exact_rfc3339;
 use packmaster_core::admin::problems::{COMMITS_MISSING_CODE, DIRECTORY_COPIED_CODE};
 use packmaster_core::admin::render::shell::quoted;
-use packmaster_core::admin::rfc3339;
 use packmaster_core::replica::{
     Options, Replica, ReplicaError, Report, SharedSource, note_name, partial_file_name,
 };
@@ -320,7 +320,7 @@ pub(in crate::ctl) fn serve_past_state(
 
 fn backup_output(file: &str, copied: &VerifiedCopy) -> CtlOutput {
     let VerifiedCopy { plan, len, seq, time_us } = copied;
-    let time = rfc3339(*time_us).map_or_else(
+    let time = exact_rfc3339(*time_us).map_or_else(
         || ", the beginning of the file; earlier transactions are not in it".to_owned(),
         |time| format!(" of {time}"),
     );
@@ -329,7 +329,7 @@ fn backup_output(file: &str, copied: &VerifiedCopy) -> CtlOutput {
         text += &format!("\n{warning}");
     }
     let json = json!({
-        "outcome": "done", "file": file, "bytes": len, "seq": seq.0, "time": rfc3339(*time_us),
+        "outcome": "done", "file": file, "bytes": len, "seq": seq.0, "time": exact_rfc3339(*time_us),
         "node": plan.provenance.node, "stale": !plan.provenance.confirmed,
         "stale_seconds": staleness_upper_bound(copied).map(|age| age.as_secs()),
         "removed": [], "cleared": [], "unproved": [], "incomplete": [], "discarded": [], "misdated": [],

@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use packmaster_core::admin::exact_rfc3339;
 use packmaster_core::admin::render::shell::quoted;
-use packmaster_core::admin::rfc3339;
 use packmaster_core::datadir::orphans::{
     HEADER_BYTES_MAX, ORPHANS_DIRECTORY, OrphanFileHeader, is_unaccounted,
 };
@@ -179,7 +179,7 @@ fn list_orphans(client: &Client) -> Result<CtlOutput, Failure> {
     let (orphans, troubles) = fetch_all_orphans(client)?;
     let orphans: Vec<OrphanFileOnNode> =
         orphans.into_iter().map(|orphan| orphan.with_header(client)).collect::<Result<_, _>>()?;
-    let time = |orphan: &OrphanFileOnNode| orphan.set_aside_wall_us().and_then(rfc3339);
+    let time = |orphan: &OrphanFileOnNode| orphan.set_aside_wall_us().and_then(exact_rfc3339);
     let mut table = borderless_table(["NODE", "NAME", "BYTES", "KEPT", "WHAT"]);
     for orphan in &orphans {
         let name = orphan.file_name().to_owned();
@@ -272,7 +272,7 @@ fn describe_transactions(bytes: &[u8]) -> (String, Vec<Value>) {
         let objects = Vec::from_iter(
             records.map(|(oid, record)| (oid, class_name(record).unwrap_or_default())),
         );
-        let time = rfc3339(tx.meta.time_us).unwrap_or_default();
+        let time = exact_rfc3339(tx.meta.time_us).unwrap_or_default();
         let named: Vec<String> =
             objects.iter().map(|(oid, class)| format!("{oid} ({class})")).collect();
         let _ = writeln!(text, "seq {} of {time}: {what} {}", tx.meta.seq, named.join(", "));

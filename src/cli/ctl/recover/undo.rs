@@ -6,7 +6,7 @@
 mod btree;
 mod search;
 
-use packmaster_core::admin::rfc3339;
+use packmaster_core::admin::exact_rfc3339;
 use packmaster_core::types::{Oid, Seq};
 use packmaster_server::errln;
 use packmaster_server::security::Stream;
@@ -77,7 +77,7 @@ pub(in crate::ctl) fn run(
     if !dry_run {
         commit_earlier_versions(&undo, &mut session)?;
     }
-    let time = rfc3339(undo.transaction_time_us);
+    let time = exact_rfc3339(undo.transaction_time_us);
     let done = if dry_run { "would be" } else { "is" };
     let line = |(oid, object): (&Oid, &ObjectBeforeAndAfter)| {
         let effect =

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use indicatif::{HumanBytes, HumanDuration};
+use packmaster_core::admin::exact_rfc3339;
 use packmaster_core::admin::render::shell::printable;
-use packmaster_core::admin::rfc3339;
 use packmaster_core::replica::{Provenance, Report, UpdateMethod};
 use packmaster_server::errln;
 use packmaster_server::system::wall_us;
@@ -22,7 +22,7 @@ pub(super) fn print_round(
 ) {
     let stale = provenance.filter(|provenance| args.allow_stale && !provenance.confirmed);
     let newest = report.newest;
-    let time = newest.and_then(|(_, time_us)| rfc3339(time_us));
+    let time = newest.and_then(|(_, time_us)| exact_rfc3339(time_us));
     if let Some(provenance) = stale {
         let time_us = newest.map_or(0, |(_, time_us)| time_us);
         errln!("packmaster replicate: {}", stale_copy_warning(provenance, time_us));
@@ -94,7 +94,7 @@ fn print_round_warnings(args: &Args, report: &Report) {
 /// The warning about a stale copy whose last transaction has this time.
 fn stale_copy_warning(provenance: &Provenance, time_us: u64) -> String {
     let age = HumanDuration(Duration::from_micros(wall_us().saturating_sub(time_us)));
-    let lacks = match rfc3339(time_us) {
+    let lacks = match exact_rfc3339(time_us) {
         Some(time) => format!("it may lack the commits of the last {age}, since {time}"),
         None => "it may lack all commits".to_owned(),
     };

@@ -104,7 +104,7 @@ impl ServeRestoreArgs {
         let last =
             LastTransaction::read(restored.len()?, |offset, buf| restored.read_at(offset, buf))?;
         let state = last.map(|last| {
-            let time = packmaster_core::admin::rfc3339(last.time_us).unwrap_or_default();
+            let time = packmaster_core::admin::exact_rfc3339(last.time_us).unwrap_or_default();
             format!(", up to seq {} of {time}", last.seq)
         });
         outln!(

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
-use packmaster_core::admin::rfc3339;
+use packmaster_core::admin::exact_rfc3339;
 use packmaster_core::shelf::{ScanItem, TornTail, TransactionKind, TxMeta, TxRecordLocation};
 use packmaster_core::storage::DiskFile;
 use packmaster_core::types::Tip;
@@ -27,7 +27,7 @@ pub struct Args {
     /// Show only the newest N
     #[arg(long, value_name = "N")]
     pub limit: Option<usize>,
-    /// Show only transactions from this time on: 2026-12-19T14:00:00+01:00, "2026-12-19 14:00" (UTC), or a time ago
+    /// Show only transactions from this time on: 2026-12-19T14:00:00+01:00, "2026-12-19 14:00 UTC", or a time ago
     /// such as 2h
     #[arg(long, value_name = "T", value_parser = parse_time_us)]
     pub since: Option<u64>,
@@ -107,7 +107,7 @@ impl TransactionRow {
             seq: Some(meta.seq.0),
             epoch: Some(meta.epoch.0),
             kind: meta.kind.to_string(),
-            time: rfc3339(meta.time_us),
+            time: exact_rfc3339(meta.time_us),
             object_count: objects as u64,
             offset,
             bytes: tip.offset - offset,
@@ -203,7 +203,7 @@ mod tests {
     fn rows_leave_out_what_stock_transactions_do_not_have() -> Result<()> {
         let row = serde_json::to_string(&TransactionRow::for_stock_transaction(40, 8, 0))?;
         assert_eq!(row, r#"{"kind":"plain","objects":0,"offset":40,"bytes":8}"#);
-        assert_eq!(rfc3339(1_700_000_000_000_000).as_deref(), Some("2023-11-14T22:13:20Z"));
+        assert_eq!(exact_rfc3339(1_700_000_000_000_000).as_deref(), Some("2023-11-14T22:13:20Z"));
         Ok(())
     }
 

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow, bail};
-use packmaster_core::admin::rfc3339;
+use packmaster_core::admin::{exact_rfc3339, rfc3339};
 use packmaster_core::pack::layout::ObjectLocations;
 use packmaster_core::shelf::{Moment, Scan, ScanResumePoint};
 use packmaster_core::storage::DiskFile;
@@ -23,7 +23,7 @@ pub struct PointInTime {
     /// State after this transaction
     #[arg(long, value_name = "N", conflicts_with = "at_time")]
     at_seq: Option<u64>,
-    /// State at this time: 2026-12-19T14:00:00+01:00, "2026-12-19 14:00" (UTC), or a time ago such as 2h
+    /// State at this time: 2026-12-19T14:00:00+01:00, "2026-12-19 14:00 UTC", or a time ago such as 2h
     #[arg(long, value_name = "T", value_parser = parse_time_refusing_future)]
     at_time: Option<PastTime>,
 }
@@ -130,7 +130,7 @@ fn explain_unavailable_state(file: &Path) -> Result<String> {
 /// Describes the state that was read: "seq 12 of 2026-12-19T14:00:00Z", or the part of that which is known.
 pub fn describe(objects: &ObjectLocations) -> String {
     let reached = objects.reached();
-    match (reached.sealed, rfc3339(reached.time_us)) {
+    match (reached.sealed, exact_rfc3339(reached.time_us)) {
         (Some((_, tip)), Some(time)) => format!("seq {} of {time}", tip.seq),
         (Some((_, tip)), None) => format!("seq {}", tip.seq),
         (None, _) => "a plain Durus file".to_owned(),

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use indicatif::ProgressBar;
+use packmaster_core::admin::exact_rfc3339;
 use packmaster_core::admin::render::shell::quoted;
-use packmaster_core::admin::rfc3339;
 use packmaster_core::next_step;
 use packmaster_core::shelf::{
     OffsetMap, Scan, ScanItem, ScanResult, Shelf, ShelfError, TornTail, announced_len,
@@ -281,7 +281,7 @@ fn describe_damaged_transaction(file: &Arc<dyn DiskFile>, offset: u64) -> Result
                 0 => String::new(),
                 more => format!(" and {more} more"),
             };
-            let time = rfc3339(tx.meta.time_us).unwrap_or_default();
+            let time = exact_rfc3339(tx.meta.time_us).unwrap_or_default();
             format!("seq {} of {time}, which stored {}{more}", tx.meta.seq, objects.join(", "))
         }
         Err(_) => "a transaction".to_owned(),

@@ -4,7 +4,7 @@ use std::io::Write;
 use std::path::PathBuf;
 
 use anyhow::{Result, bail};
-use packmaster_core::admin::rfc3339;
+use packmaster_core::admin::exact_rfc3339;
 use packmaster_core::shelf::{ScanItem, refs};
 use packmaster_core::types::Oid;
 use packmaster_server::pickle::Reader;
@@ -93,7 +93,7 @@ fn read_object_versions(args: &Args) -> Result<Vec<ObjectVersion>> {
         versions.push(ObjectVersion {
             seq: meta.map(|meta| meta.seq.0),
             epoch: meta.map(|meta| meta.epoch.0),
-            commit_time_text: meta.and_then(|meta| rfc3339(meta.time_us)),
+            commit_time_text: meta.and_then(|meta| exact_rfc3339(meta.time_us)),
             record,
         });
     }

@@ -15,14 +15,14 @@ pub fn history(history: &History, cut: bool) -> String {
         return "nothing was decided yet\n".to_owned();
     }
     let row = |number: &str, time: &str, epoch: &str, what: &str| {
-        format!("{number:>5}  {time:19}  {epoch:>5}  {what}")
+        format!("{number:>5}  {time:20}  {epoch:>5}  {what}")
     };
-    let header = row("no", "time (UTC)", "epoch", "decision and reason");
+    let header = row("no", "time", "epoch", "decision and reason");
     let mut out = format!("{header}\n{}\n", "─".repeat(OUTPUT_COLUMNS));
     for decision in &history.decisions {
         let Decision { number, epoch, why, asked_by, .. } = decision;
         let time = decision.time.as_deref().and_then(|time| time.get(..19));
-        let time = time.unwrap_or("?").replace('T', " ");
+        let time = time.map_or("?".to_owned(), |time| format!("{time}Z"));
         let heading = printable(&decision_heading(decision));
         let line = row(&number.to_string(), &time, &epoch.to_string(), &heading);
         out += &wrap::labelled(&line, OUTPUT_COLUMNS);

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::admin::render::format_ms_whole;
 use crate::admin::view::ClusterView;
-use crate::admin::{non_empty, rfc3339};
+use crate::admin::{exact_rfc3339, non_empty, rfc3339};
 use crate::control::{ARCHIVE_URL, Settings};
 use crate::types::NodeId;
 
@@ -93,7 +93,7 @@ pub(super) fn backup_status(view: &ClusterView) -> Backups {
             every_seconds: every_ms as f64 / 1000.0,
             seq: report.seq,
             behind_seconds: ago(report.current_wall_us),
-            reaches_back_to: rfc3339(report.first_wall_us),
+            reaches_back_to: exact_rfc3339(report.first_wall_us),
             verified: rfc3339(report.verified_wall_us),
             verified_seconds_ago: ago(report.verified_wall_us),
             error: errors.into_iter().find_map(|error| non_empty(error)),

@@ -1,6 +1,6 @@
 //! `ctl orphans show` for the whole file of a generation, which its node could not account for.
 
-use packmaster_core::admin::rfc3339;
+use packmaster_core::admin::exact_rfc3339;
 use packmaster_core::next_step::{self, quoted};
 use packmaster_core::shelf::compare::{FileSeal, find_seal};
 use serde_json::json;
@@ -26,7 +26,7 @@ pub(super) fn show(client: &Client, orphan: &OrphanFileOnNode) -> Result<CtlOutp
     };
     let (lines, rows) = describe_transactions(&orphan.bytes_from(client, seal.end)?);
     let (generation, cut) = (seal.info.generation, seal.info.cut);
-    let time = rfc3339(seal.meta.time_us).unwrap_or_default();
+    let time = exact_rfc3339(seal.meta.time_us).unwrap_or_default();
     let base = if seal.meta.is_restore() {
         format!("Its base is the state that a restore has brought back at seq {cut} of {time}.")
     } else {

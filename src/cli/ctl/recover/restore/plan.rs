@@ -6,10 +6,10 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
+use packmaster_core::admin::exact_rfc3339;
 use packmaster_core::admin::model::words::NodeRole;
 use packmaster_core::admin::model::{NodeStatus, Status};
 use packmaster_core::admin::render::shell::{printable, quoted};
-use packmaster_core::admin::rfc3339;
 use packmaster_core::replica::Provenance;
 use packmaster_core::shelf::{Moment, Scan};
 use packmaster_core::types::Chain;
@@ -330,7 +330,8 @@ impl PreparedRestore {
     pub fn preview_json(&self) -> Value {
         let state = self.preview.target_state.as_ref();
         let (first, last) = self.discarded.first_and_last().unzip();
-        let time = |point: Option<TransactionRef>| point.and_then(|point| rfc3339(point.time_us));
+        let time =
+            |point: Option<TransactionRef>| point.and_then(|point| exact_rfc3339(point.time_us));
         json!({
             "outcome": "done",
             "seq": state.map(|state| state.last_tx.seq),
