@@ -9,9 +9,9 @@ use packmaster_server::config::{
 };
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::enrolment::records::Records;
-use packmaster_server::enrolment::renewal::renew_if_due;
+use packmaster_server::enrolment::renewal::renewing_credentials;
 use packmaster_server::own_command::partition_arguments;
-use packmaster_server::security::{PemFilePaths, TlsOption};
+use packmaster_server::security::TlsOption;
 
 use crate::client::{Client, host, is_unix_socket};
 
@@ -70,12 +70,8 @@ impl Options {
     }
 
     pub fn build_client_for(&self, node_addresses: Vec<String>) -> anyhow::Result<Client> {
-        if let Some(directory) = self.tls.directory() {
-            // A failed renewal does no harm while the certificate is valid, and there is a warning in its last weeks.
-            let _ = renew_if_due(&PemFilePaths::of_directory(directory));
-        }
         let client = Client::new(node_addresses, DEFAULT_TIMEOUT).with_chosen_timeout(self.timeout);
-        Ok(client.with(self.tls.credentials()?))
+        Ok(client.with(renewing_credentials(&self.tls)?))
     }
 
     /// Whether the command looks for a node on this host.

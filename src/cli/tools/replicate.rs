@@ -20,6 +20,7 @@ use packmaster_core::storage::Disk;
 use packmaster_core::storage::task::CURRENT;
 use packmaster_server::config::{PEER_PORT, split_list, with_port};
 use packmaster_server::disk::HashBehind;
+use packmaster_server::enrolment::renewal::renewing_credentials;
 use packmaster_server::errln;
 use packmaster_server::security::{SecurityError, TlsOption};
 use remote::RemoteSource;
@@ -337,7 +338,7 @@ fn connect_to_source(args: &Args) -> Result<SharedSource, SourceError> {
         if addresses.is_empty() {
             return Err(SourceError::Refused("give a peer address: -s node:HOST:PORT".to_owned()));
         }
-        let credentials = args.tls.credentials().map_err(refused)?;
+        let credentials = renewing_credentials(&args.tls).map_err(refused)?;
         let patience = if args.follow { GIVEN_NODES_WAIT_MAX } else { Duration::ZERO };
         // The source has its own time limits.
         let client = Client::new(addresses, Duration::ZERO).with(credentials);

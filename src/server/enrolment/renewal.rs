@@ -1,6 +1,7 @@
 //! Keeps the files of a certificate current: asks a holder of the CA key, and writes what has changed.
 
 use std::collections::VecDeque;
+use std::sync::Once;
 use std::time::Duration;
 
 use packmaster_proto::entry::request::Kind;
@@ -11,8 +12,12 @@ use super::call::{CallError, CallResult, call, send_node_request};
 use super::home::{EnrolmentDirectory, file_error, replace_file};
 use super::{EnrolmentError, Result, refuse};
 use crate::config::host_and_port;
+use crate::errln;
 use crate::security::issuing::{CertificateFields, TrustBundle};
-use crate::security::{LoadedTlsCredentials, PemFilePaths, ReloadableTlsCredentials, entry};
+use crate::security::{
+    Credentials, LoadedTlsCredentials, PemFilePaths, ReloadableTlsCredentials, SecurityError,
+    TlsOption, entry,
+};
 
 /// How often nodes and proxies ask for a refresh. A revocation takes this long to reach them.
 pub(crate) const CERT_REFRESH_INTERVAL: Duration = Duration::from_secs(5);
@@ -103,8 +108,31 @@ fn is_refusal(error: &CallError) -> bool {
     matches!(error, CallError::OtherAuthority(_) | CallError::Other(EnrolmentError::Refused(_)))
 }
 
-/// For a command of an administrator: renews the certificate in this directory, if it is from an invitation and due.
-pub fn renew_if_due(files: &PemFilePaths) -> Result<()> {
+/// The certificate for a command. If it is from an invitation, it is renewed when that is due: now, and for as long as
+/// the command runs.
+pub fn renewing_credentials(tls: &TlsOption) -> std::result::Result<Credentials, SecurityError> {
+    static RENEWER: Once = Once::new();
+    if let Some(files) = tls.directory().map(PemFilePaths::of_directory) {
+        // A failed renewal does no harm while the certificate is valid, and there is a warning in its last weeks.
+        let _ = renew_if_due(&files);
+        let renew = move || {
+            let mut has_failed = false;
+            loop {
+                std::thread::sleep(CERT_REFRESH_INTERVAL);
+                let failure = renew_if_due(&files).err();
+                if let Some(why) = failure.as_ref().filter(|_| !has_failed) {
+                    errln!("warning: {} cannot be renewed at present: {why}", files.cert.display());
+                }
+                has_failed = failure.is_some();
+            }
+        };
+        RENEWER.call_once(|| drop(std::thread::spawn(renew)));
+    }
+    tls.credentials()
+}
+
+/// Renews the certificate in this directory, if it is from an invitation and due.
+fn renew_if_due(files: &PemFilePaths) -> Result<()> {
     match EnrolmentDirectory::containing_cert_files(files) {
         Some(home) if CertificateFields::read(&files.cert)?.is_due_for_renewal() => {
             Ok(refresh(&home, |address| request_refresh(&home, address)).map(drop)?)

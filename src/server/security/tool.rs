@@ -5,13 +5,15 @@ use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use rustls::{ClientConnection, StreamOwned};
 
 use super::guard::placeholder_server_name;
+use super::in_use::{CertFilesStamp, ReloadableTlsCredentials};
 use super::{LoadedTlsCredentials, PemFilePaths, Result, playground_cert_directory};
+use crate::system::lock;
 
 /// For tools that connect to nodes.
 #[derive(Debug, clap::Args)]
@@ -30,7 +32,7 @@ impl TlsOption {
     pub fn credentials(&self) -> Result<Credentials> {
         let credentials = Credentials::load(self.directory())?;
         if let Some((keys, directory)) = credentials.0.as_ref().zip(self.directory())
-            && let Some(warning) = keys.expiry_warning()
+            && let Some(warning) = keys.current().expiry_warning()
         {
             errln!("warning: the certificate in {} {warning}", directory.display());
         }
@@ -42,25 +44,48 @@ impl TlsOption {
     }
 }
 
-/// The certificate that a tool shows to nodes.
+/// The certificate that a tool shows to nodes. Each connection uses the files as they are then.
 #[derive(Clone, Debug, Default)]
-pub struct Credentials(Option<Arc<LoadedTlsCredentials>>);
+pub struct Credentials(Option<Arc<WatchedFiles>>);
+
+#[derive(Debug)]
+struct WatchedFiles {
+    keys: ReloadableTlsCredentials,
+    /// Of the files from which `keys` were read.
+    stamp: Mutex<CertFilesStamp>,
+}
+
+impl WatchedFiles {
+    fn open(directory: &Path) -> Result<WatchedFiles> {
+        let files = PemFilePaths::of_directory(directory);
+        let stamp = Mutex::new(CertFilesStamp::of(&files));
+        Ok(WatchedFiles { keys: ReloadableTlsCredentials::open(files)?, stamp })
+    }
+
+    /// While the files are being replaced, or are not valid, the present keys stay in use.
+    fn current(&self) -> Arc<LoadedTlsCredentials> {
+        let mut stamp = lock(&self.stamp);
+        let now = CertFilesStamp::of(self.keys.files());
+        if *stamp != now && self.keys.reload().is_ok() {
+            *stamp = now;
+        }
+        self.keys.get()
+    }
+}
 
 impl Credentials {
     /// `directory` contains ca.pem, cert.pem and key.pem. Without a directory, connections to a playground on this
     /// machine use the playground's certificate, and other connections use none.
     pub fn load(directory: Option<&Path>) -> Result<Credentials> {
-        let keys =
-            directory.map(|directory| PemFilePaths::of_directory(directory).load()).transpose()?;
-        Ok(Credentials(keys.map(Arc::new)))
+        Ok(Credentials(directory.map(WatchedFiles::open).transpose()?.map(Arc::new)))
     }
 
     fn for_address(&self, address: &str) -> io::Result<Option<Arc<LoadedTlsCredentials>>> {
-        if self.0.is_some() {
-            return Ok(self.0.clone());
+        if let Some(files) = &self.0 {
+            return Ok(Some(files.current()));
         }
         let playground = Credentials::load(playground_cert_directory(address).as_deref());
-        Ok(playground.map_err(io::Error::other)?.0)
+        Ok(playground.map_err(io::Error::other)?.0.map(|files| files.current()))
     }
 
     /// Whether no directory was given.
