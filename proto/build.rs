@@ -38,6 +38,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         .boxed(".packmaster.admin.AdminReply.list_lag")
         .boxed(".packmaster.admin.ArchiveTurn.outrun")
         .boxed(".packmaster.admin.ArchiveTurn.stored")
+        .boxed(".packmaster.admin.ArchiveTurn.backup_attempts")
         .boxed(".packmaster.admin.ArchiveTurn.refused_backup")
         .boxed(".packmaster.replication.Append.piece")
         .boxed(".packmaster.replication.AppendReply.incoming")

@@ -108,6 +108,7 @@ messages!(
     proxy::Load,
     control::ArchiveDirectory,
     control::RefusedBackup,
+    control::BackupAttempts,
     control::ArchiveReport,
     control::Archiver,
     control::Restores,

@@ -58,6 +58,7 @@ pub fn handler_of(request: &AdminRequest) -> AdminHandlerKind {
         Verb::Restore(restore) if restore.release => AdminHandlerKind::WayBack,
         Verb::ArchiveTurn(_)
         | Verb::NoteBackup(_)
+        | Verb::NoteBackupAttempt(_)
         | Verb::NoteRefusedBackup(_)
         | Verb::TakeBackArchive(_) => AdminHandlerKind::Archive,
         Verb::AcceptLoss(_) => AdminHandlerKind::MissingCommits,

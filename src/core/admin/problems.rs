@@ -77,6 +77,7 @@ pub const PROBLEM_KINDS: &[ProblemKind] = &[
     problem_kind("archive_taken_back", Warning, archive::find_recent_taking_back),
     problem_kind("archive_unverified", Warning, archive::find_overdue_verification),
     problem_kind("backup_refused", Warning, backup::find_refused_backup),
+    problem_kind("backup_failing", Warning, backup::find_failing_backups),
     problem_kind("backup_old", Warning, archive::find_outdated_backup),
     problem_kind("clock_wrong", Warning, clocks::find_wrong_clocks),
     problem_kind("ca_key_missing", Warning, certificates::find_missing_ca_key),

@@ -70,6 +70,7 @@ const FILES: &[(&str, InCopy, InRescue)] = &[
     ("last-run", Dropped, Stays),
     ("last-backup", Dropped, Stays),
     ("refused-backup", Dropped, Stays),
+    ("backup-attempts", Dropped, Stays),
     // The configuration and the CA.
     ("packmaster.toml", Kept, Stays),
     ("removed", Kept, Stays),

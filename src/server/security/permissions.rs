@@ -34,7 +34,9 @@ fn required_role(verb: &Verb) -> (Role, &'static str) {
         }
         Verb::Restore(_) | Verb::PlanRestore(_) | Verb::Upload(_) => (Role::Admin, "restore"),
         Verb::ArchiveTurn(_) => (Role::Admin, "reporting on the archive"),
-        Verb::NoteBackup(_) | Verb::NoteRefusedBackup(_) => (Role::Operator, "backup"),
+        Verb::NoteBackup(_) | Verb::NoteBackupAttempt(_) | Verb::NoteRefusedBackup(_) => {
+            (Role::Operator, "backup")
+        }
         Verb::AcceptLoss(_) => (Role::Admin, "accept-loss"),
         Verb::TakeBackArchive(_) => (Role::Admin, "copy take-back-archive"),
         Verb::ConfigSet(_) => (Role::Operator, "config set"),

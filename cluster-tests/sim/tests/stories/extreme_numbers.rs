@@ -46,6 +46,7 @@ fn add_rare_parts(beat: &mut Beat, rng: &mut Rng) {
     perhaps(&mut report.certificate, rng);
     perhaps(&mut report.archive, rng);
     perhaps(&mut report.refused_backup, rng);
+    perhaps(&mut report.backup_attempts, rng);
     perhaps(&mut report.turn_stall, rng);
     perhaps(&mut report.oversized_commit, rng);
     perhaps(&mut report.discarded_base, rng);

@@ -32,7 +32,7 @@ use packmaster_core::replica::{
 use packmaster_core::storage::view::ReadOnlyFileAdapter;
 use packmaster_core::storage::{Disk, DiskError};
 use packmaster_proto::admin::admin_request::Verb;
-use packmaster_proto::admin::{BackupNoted, NoteBackup, NoteRefusedBackup};
+use packmaster_proto::admin::{BackupNoted, NoteBackup, NoteBackupAttempt, NoteRefusedBackup};
 use packmaster_server::archive::DirectoryBinding;
 use packmaster_server::config::OutputFormat;
 use packmaster_server::disk::HashBehind;
@@ -115,15 +115,22 @@ pub(in crate::ctl) fn run(
     args.state.at.refuse_if_clocks_disagree(client)?;
     refuse_guess_among_other_backups(client, &args.dest, options)?;
     refuse_if_commits_are_missing(client, args)?;
+    let is_of_present = args.state.at.requested_moment().is_none() && !args.state.allow_stale;
+    // The notes only update the status, so a failure is ignored.
+    let note = |verb| _ = is_of_present.then(|| client.look(verb));
+    note(Verb::NoteBackupAttempt(NoteBackupAttempt { failure: None }));
     let transfer = BackupTransfer::new(client, args.state);
     let answer = write_backup(client, &transfer, args, options.output);
-    if args.state.at.requested_moment().is_none() && !args.state.allow_stale {
-        // The notices only update the status, so a failure is ignored.
-        if answer.is_ok() {
-            let _ = client.look(Verb::NoteBackup(NoteBackup {}));
-        } else if let Some(why) = transfer.lack_of_space() {
-            let _ = client.look(Verb::NoteRefusedBackup(NoteRefusedBackup { why: why.to_owned() }));
+    match &answer {
+        Ok(_) => note(Verb::NoteBackup(NoteBackup {})),
+        Err(Failure::Unreachable(_)) => {}
+        Err(failure) => {
+            let failure = failure.to_string().lines().next().map(str::to_owned);
+            note(Verb::NoteBackupAttempt(NoteBackupAttempt { failure }));
         }
+    }
+    if let Some(why) = transfer.lack_of_space().filter(|_| answer.is_err()) {
+        note(Verb::NoteRefusedBackup(NoteRefusedBackup { why: why.to_owned() }));
     }
     answer
 }

@@ -1,17 +1,19 @@
 //! What this node knows of the archive and of backups. The shell does the work: it reports with `ArchiveTurn`, and the
 //! answer says whether this node is the archiver.
 
+mod backups;
+
 use std::collections::BTreeMap;
 
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminReply, AdminRequest, ArchiveOrders, BackupNoted};
 use packmaster_proto::control::{
-    ArchiveDirectory, ArchiveReport, Chase, DirectoryAccess, NodeReport, RefusedBackup,
+    ArchiveDirectory, ArchiveReport, Chase, DirectoryAccess, NodeReport,
 };
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
-use crate::admin::render::shorten;
+use self::backups::BackupNotes;
 use crate::admin::{done_reply, refusal};
 use crate::control::{ARCHIVE_URL, PACK_ON_LOW_SPACE};
 use crate::delays::ARCHIVE_FAILED_MS;
@@ -19,16 +21,12 @@ use crate::node::state::{Context, missing_commits, time};
 use crate::policy::gain::Shortfall;
 use crate::types::Now;
 
-/// The reason for a refused backup is in every heartbeat.
-const REFUSAL_CHARS_MAX: usize = 400;
-
 /// What the shell has reported about the archive and about backups.
 #[derive(Default, Serialize, Deserialize)]
 pub struct ArchiveReportState {
     /// The shell's last report, and when it came.
     report: Option<(ArchiveReport, Now)>,
-    last_backup_wall_us: u64,
-    refused_backup: Option<RefusedBackup>,
+    backups: BackupNotes,
     is_archive_unseen: bool,
     archive_directory: Option<ArchiveDirectory>,
     is_pruning: bool,
@@ -101,8 +99,9 @@ pub fn fill_report(report: &mut NodeReport, cx: &Context) {
     report.archive = own_archive_report(cx).cloned();
     report.outruns.extend(cx.archive.shortfall.map(|rates| rates.to_protobuf(Chase::Archive)));
     report.archive_taken_back.clone_from(&cx.archive.taken_back);
-    report.backup_wall_us = cx.archive.last_backup_wall_us;
-    report.refused_backup = cx.archive.refused_backup.clone();
+    report.backup_wall_us = cx.archive.backups.last_wall_us;
+    report.refused_backup = cx.archive.backups.refused.clone();
+    report.backup_attempts = cx.archive.backups.attempts.clone();
     if cx.control.data_members().any(|member| member.id == cx.setup.id) {
         report.is_archive_unseen = cx.archive.is_archive_unseen;
         report.archive_directory = cx.archive.archive_directory;
@@ -142,13 +141,13 @@ fn take_back(request_id: u64, cx: &mut Context) -> AdminReply {
     done_reply(request_id, String::new(), Vec::new())
 }
 
-/// Answers `ArchiveTurn`, `TakeBackArchive`, `NoteBackup` and `NoteRefusedBackup`. None for any other request.
+/// Answers `ArchiveTurn`, `TakeBackArchive` and the notes about backups. None for any other request.
 pub fn answer(request: &AdminRequest, cx: &mut Context) -> Option<AdminReply> {
     let done = done_reply(request.id, String::new(), Vec::new());
     let turn = match &request.verb {
         Some(Verb::ArchiveTurn(turn)) => turn,
         Some(Verb::NoteBackup(_)) => {
-            cx.archive.last_backup_wall_us = cx.now.wall_us;
+            cx.archive.backups.last_wall_us = cx.now.wall_us;
             let noted = BackupNoted {
                 time: time::cluster_time(cx),
                 generation: cx.control.generation().map_or(0, |current| current.number.0),
@@ -157,8 +156,11 @@ pub fn answer(request: &AdminRequest, cx: &mut Context) -> Option<AdminReply> {
             return Some(AdminReply { data: noted.encode_to_vec().into(), ..done });
         }
         Some(Verb::NoteRefusedBackup(note)) => {
-            let why = shorten(&note.why, REFUSAL_CHARS_MAX);
-            cx.archive.refused_backup = Some(RefusedBackup { wall_us: cx.now.wall_us, why });
+            cx.archive.backups.note_refusal(&note.why, cx.now);
+            return Some(done);
+        }
+        Some(Verb::NoteBackupAttempt(note)) => {
+            cx.archive.backups.note_attempt(note.failure.as_deref(), cx.now);
             return Some(done);
         }
         Some(Verb::TakeBackArchive(_)) => return Some(take_back(request.id, cx)),
@@ -187,20 +189,7 @@ pub fn answer(request: &AdminRequest, cx: &mut Context) -> Option<AdminReply> {
         let report = ArchiveReport { wall_us: cx.now.wall_us, gap_found_wall_us, ..report };
         cx.archive.report = Some((report, cx.now));
     }
-    // A time in the future would hide all later backups.
-    let known = peer_reports(cx)
-        .map(|report| report.backup_wall_us)
-        .chain([turn.backup_wall_us, cx.archive.last_backup_wall_us]);
-    cx.archive.last_backup_wall_us =
-        known.filter(|wall_us| *wall_us <= cx.now.wall_us).max().unwrap_or(0);
-    let since_backup = cx.archive.last_backup_wall_us.saturating_add(1)..=cx.now.wall_us;
-    cx.archive.refused_backup = peer_reports(cx)
-        .filter_map(|report| report.refused_backup.as_ref())
-        .chain(turn.refused_backup.as_deref())
-        .chain(&cx.archive.refused_backup)
-        .filter(|refused| since_backup.contains(&refused.wall_us))
-        .max_by_key(|refused| refused.wall_us)
-        .cloned();
+    cx.archive.backups = cx.archive.backups.merged(turn, &Vec::from_iter(peer_reports(cx)), cx.now);
     let mut settings: BTreeMap<String, String> =
         cx.control.settings().map(|(name, value)| (name.into(), value.into())).collect();
     if cx.control.packs_on_low_space() {
@@ -214,8 +203,9 @@ pub fn answer(request: &AdminRequest, cx: &mut Context) -> Option<AdminReply> {
         is_standby: is_standby(cx),
         settings,
         known: furthest_archive_report(cx).cloned(),
-        backup_wall_us: cx.archive.last_backup_wall_us,
-        refused_backup: cx.archive.refused_backup.clone(),
+        backup_wall_us: cx.archive.backups.last_wall_us,
+        refused_backup: cx.archive.backups.refused.clone(),
+        backup_attempts: cx.archive.backups.attempts.clone(),
         time: time::cluster_time(cx),
         generation: cx.file.generation().0,
         taken_back: folder_taken_back(cx),

@@ -4,6 +4,7 @@
 //! One thread asks the core for its orders and reports to it. The uploads and the `upkeep` each have their own thread,
 //! so that a store that hangs delays nothing else. Neither is joined when it ends: writers of one history need no lock.
 
+mod backup_notes;
 mod chase;
 mod copies;
 mod last_run;
@@ -15,7 +16,7 @@ mod stored;
 mod upkeep;
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::sleep;
@@ -32,11 +33,12 @@ use packmaster_core::storage::task::CURRENT;
 use packmaster_core::types::{Generation, Seq};
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{ArchiveOrders, ArchiveTurn, ClusterTime};
-use packmaster_proto::control::{ArchiveReport, Outrun, RefusedBackup, TransactionEnd};
+use packmaster_proto::control::{ArchiveReport, Outrun, TransactionEnd};
 use prost::Message;
 use slog::{Logger, info, warn};
 use tokio::runtime::Handle;
 
+use self::backup_notes::StoredBackupNotes;
 use self::chase::ArchiveChase;
 pub(in crate::node) use self::last_run::LastRun;
 use self::listing::{Lister, Listing};
@@ -51,7 +53,6 @@ use crate::archive::{
     WriterPlace,
 };
 use crate::config::Config;
-use crate::disk::durable;
 use crate::disk::last::LastTransaction;
 use crate::enrolment::home::EnrolmentDirectory;
 use crate::node::datadir::believed_time::TrustedTimeStore;
@@ -60,10 +61,6 @@ use crate::system::lock;
 /// A file in the data directory with the URL of an archive that another cluster has written, and that this one may
 /// continue.
 pub const TAKEOVER_MARKER_FILE: &str = "archive-taken-over";
-/// A file in the data directory with the time of the newest backup, in microseconds since 1970.
-const LAST_BACKUP_TIME_FILE: &str = "last-backup";
-/// A file in the data directory with the newest `RefusedBackup`. It means nothing once a later backup has succeeded.
-const REFUSED_BACKUP_FILE: &str = "refused-backup";
 /// How often the core is asked, with and without an archive.
 const CORE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 const IDLE_CORE_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -162,11 +159,7 @@ fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> std::io::Result<()
 
 fn follow_orders_from_core(core: &CoreClient, node: &OwnNode, log: &Logger) {
     let directory = &node.directory;
-    let backup_file = directory.join(LAST_BACKUP_TIME_FILE);
-    let mut backup_wall_us = read_backup_time_us(&backup_file).unwrap_or(0);
-    let refusal_file = directory.join(REFUSED_BACKUP_FILE);
-    let mut refused_backup =
-        std::fs::read(&refusal_file).ok().and_then(|bytes| RefusedBackup::decode(&bytes[..]).ok());
+    let mut backup_notes = StoredBackupNotes::read(directory);
     let mut term = None::<Arc<ArchiverAssignment>>;
     let mut reported = None;
     let mut former_term: Option<Arc<ArchiverAssignment>> = None;
@@ -183,14 +176,13 @@ fn follow_orders_from_core(core: &CoreClient, node: &OwnNode, log: &Logger) {
         let found = mount.last_result();
         let turn = ArchiveTurn {
             report,
-            backup_wall_us,
-            refused_backup: refused_backup.clone().map(Box::new),
             stored: stored.clone().map(Box::new),
             is_unseen: found.is_archive_invisible_here,
             directory: found.directory_access,
             is_pruning: term.as_ref().is_some_and(|term| term.prune_state.is_running()),
             foreign_end: foreign_end.map(Box::new),
             outrun: term.as_ref().and_then(|term| term.measure_chase(Generation(generation))),
+            ..backup_notes.to_turn()
         };
         let answer = core.request_blocking(Verb::ArchiveTurn(turn)).ok();
         let orders = answer.and_then(|reply| ArchiveOrders::decode(reply.data).ok());
@@ -203,28 +195,11 @@ fn follow_orders_from_core(core: &CoreClient, node: &OwnNode, log: &Logger) {
         }
         reported = present;
         stored = None;
-        if orders.backup_wall_us > backup_wall_us {
-            backup_wall_us = orders.backup_wall_us;
-            // A failed write is tolerable: the other nodes also remember the time of the backup.
-            let _ = durable::write(
-                &directory.join(LAST_BACKUP_TIME_FILE),
-                format!("{backup_wall_us}\n"),
-                0o600,
-            );
-        }
-        // The disk may be full, so a failed write is repeated in the next turn.
-        if let Some(refused) = orders.refused_backup.take()
-            && refused_backup.as_ref() != Some(&refused)
-            && durable::write(&directory.join(REFUSED_BACKUP_FILE), refused.encode_to_vec(), 0o600)
-                .is_ok()
-        {
-            refused_backup = Some(refused);
-        }
+        backup_notes.take_from(&mut orders);
         let known = orders.known.take();
         let pause =
             if orders.url.is_empty() { IDLE_CORE_POLL_INTERVAL } else { CORE_POLL_INTERVAL };
         let time = orders.time.take().unwrap_or_default();
-        orders.backup_wall_us = 0;
         let previous = std::mem::replace(&mut generation, std::mem::take(&mut orders.generation));
         if let Some(term) = &term
             && generation != previous
@@ -258,10 +233,6 @@ fn follow_orders_from_core(core: &CoreClient, node: &OwnNode, log: &Logger) {
         sleep(pause);
     }
     term.inspect(|term| term.has_ended.store(true, Ordering::Relaxed));
-}
-
-fn read_backup_time_us(file: &Path) -> Option<u64> {
-    std::fs::read_to_string(file).ok()?.trim().parse().ok()
 }
 
 impl ArchiverAssignment {

@@ -120,6 +120,17 @@ const BESIDE_THE_VERDICT: &[(&str, Damage)] = &[
         report(view, 2).refused_backup =
             Some(packmaster_proto::control::RefusedBackup { wall_us, why });
     }),
+    ("backup_failing", |view| {
+        let (first_wall_us, wall_us) = (view.now_wall_us, view.now_wall_us + 24 * HOUR_US);
+        view.now_wall_us = wall_us;
+        let why = "/backup is not a directory".into();
+        report(view, 2).backup_attempts = Some(packmaster_proto::control::BackupAttempts {
+            first_wall_us,
+            wall_us,
+            failed_wall_us: wall_us,
+            why,
+        });
+    }),
     ("backup_old", |view| report(view, 1).backup_wall_us = 1),
     ("ca_key_missing", |view| enrol(view, &[])),
     ("ca_key_left", |view| {
