@@ -31,6 +31,7 @@ pub fn version_1_folder_names(store: &dyn Store) -> Result<Vec<FolderName>> {
         cursor = page.next;
     }
     names.sort();
+    names.dedup();
     Ok(names)
 }
 

@@ -2,7 +2,7 @@
 
 mod errors;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -274,6 +274,11 @@ impl S3Store {
     }
 }
 
+/// The last part of `path`, if that lies directly below `parent`.
+fn child_name(path: &Path, parent: &Path) -> Option<String> {
+    path.filename().filter(|_| path.parent().as_ref() == Some(parent)).map(str::to_owned)
+}
+
 fn unless_not_found<T>(answer: Result<T, Failure>) -> Result<Option<T>, Failure> {
     match answer {
         Err(Failure::Failed(object_store::Error::NotFound { .. })) => Ok(None),
@@ -284,15 +289,19 @@ fn unless_not_found<T>(answer: Result<T, Failure>) -> Result<Option<T>, Failure>
 impl Store for S3Store {
     fn list_folders(&self, prefix: &str, cursor: &Cursor) -> Result<Page<String>> {
         let (listed, next) = self.list_page(&self.key_prefix, prefix, cursor)?;
-        let names = listed.common_prefixes.iter().filter_map(Path::filename);
-        Ok(Page { items: names.map(str::to_owned).collect(), next })
+        // A store that ignores the delimiter lists the objects in place of their folders.
+        let parents = listed.objects.iter().filter_map(|object| object.location.parent());
+        let folders = listed.common_prefixes.iter().cloned().chain(parents);
+        let names = folders.filter_map(|folder| child_name(&folder, &self.key_prefix));
+        Ok(Page { items: BTreeSet::from_iter(names).into_iter().collect(), next })
     }
 
     fn list_pieces(&self, folder: &str, cursor: &Cursor) -> Result<Page<Piece>> {
         let folder = self.key_prefix.clone().join(folder);
         let (listed, next) = self.list_page(&folder, PIECE_PREFIX, cursor)?;
-        let names = listed.objects.iter().filter_map(|object| object.location.filename());
-        Ok(Page { items: names.filter_map(Piece::parse).collect(), next })
+        let names =
+            listed.objects.iter().filter_map(|object| child_name(&object.location, &folder));
+        Ok(Page { items: names.filter_map(|name| Piece::parse(&name)).collect(), next })
     }
 
     fn get(&self, folder: &str, name: &str) -> Result<Option<Bytes>> {
