@@ -128,4 +128,4 @@ def next_second() -> str:
     """Returns a value for `--since` that excludes all that has happened so far."""
     second = int(time.time()) + 1
     wait_for("the next second", lambda: time.time() >= second)
-    return time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(second))
+    return time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(second))

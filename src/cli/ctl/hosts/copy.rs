@@ -53,7 +53,7 @@ Examples: packmaster ctl copy replace-original --data /mnt/new/site.packmaster
         #[arg(long)]
         accept_loss: bool,
     },
-    /// Continue the archive after a copy on another host has written to it
+    /// Continue the archive after a copy has written to it, if the database cannot tell that it is the original
     #[command(after_help = "\
 This database begins a new timeline, with a full upload. What the copy has written stays in the former timeline.
 Example: packmaster ctl copy take-back-archive")]
