@@ -29,6 +29,7 @@ mod slow_disks;
 mod staging;
 mod stale_files;
 mod stock_writes;
+mod stopped_copies;
 mod tokens;
 mod upgrade;
 mod used_host;

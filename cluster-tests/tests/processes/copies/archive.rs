@@ -67,7 +67,7 @@ fn long_run_s3_archive_restores_a_cluster_as_of_each_transaction() {
         standby.run(&format!("packmaster replicate -s archive:{BUCKET} -d x {words}"))
     };
     restore("--at-seq 999").refused("lacks seq 999");
-    restore("--at-time 2020-01-01").refused("the oldest available state");
+    restore("--at-time 2020-01-01Z").refused("the oldest available state");
     standby.run(restore("--at-time 0s").refused("lacks the state at").advice()).done();
     assert_eq!(standby.n("x"), 5);
     cluster.finish();

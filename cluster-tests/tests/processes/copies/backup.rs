@@ -192,7 +192,7 @@ fn a_moment_that_is_not_there_is_refused() {
             1,
             &format!("no seq {beyond}"),
         );
-        assert_refused(&run(&format!("{command} --at-time 2001-01-01")), 1, "--at-seq 0");
+        assert_refused(&run(&format!("{command} --at-time 2001-01-01Z")), 1, "--at-seq 0");
         assert_refused(&run(&format!("{command} --at-time 2999-01-01")), 2, "in the future");
     }
     assert_eq!(names(&dir), ["now"]);
