@@ -416,7 +416,8 @@ impl Archiver {
         }
     }
 
-    /// While there is a master, the store works for a node, and the archive is incomplete, some archiving step is possible.
+    /// While there is a master, the store works for a node, and the archive is incomplete, some archiving step is
+    /// possible.
     fn catches_up(&self, w: &World) -> bool {
         let mut steps = Vec::new();
         self.of_archiving(w, &mut steps);

@@ -233,13 +233,16 @@ fn a_backup_that_names_no_database_does_not_go_among_those_of_another() {
 #[test]
 fn the_archive_is_taken_back_from_a_copy_on_another_host() {
     let Some(mut hosts) = Hosts::new() else { return };
-    let _production = production(&mut hosts);
+    let production = production(&mut hosts);
     hosts.copy_while_running(0, "site", "staging");
+    // An original that runs meanwhile takes the archive back by itself.
+    production.stop();
     let elsewhere = staging_on_another_host();
     let staging = start(&mut hosts, 0, &elsewhere);
     commit_and_archive(&hosts, "2980", "test");
     hosts.type_in(0, "cd staging; packmaster ctl config set archive.keep 1s");
     staging.wait_for_text("the former archive.keep still applies");
+    let _production = start(&mut hosts, 0, PRODUCTION);
     let (_, advice) = wait_for_problem(&hosts, "site", "on the host far, in /");
     assert!(
         hosts
