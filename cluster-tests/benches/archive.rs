@@ -1,21 +1,18 @@
 //! A restore of many small objects from a distant S3.
 //! Options: `--objects`, `--rounds`.
 //!
-//! The server is a stand-in in memory that waits 20 ms before each answer. Each restore is paired with the time that
+//! The server is the mock, which here waits 20 ms before each answer. Each restore is paired with the time that
 //! one request after the other would take, from a sample of 100. The archive is built from its format document.
 
-use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::ops::Bound;
-use std::process::{Command, Stdio};
-use std::sync::Arc;
+use std::net::{SocketAddr, TcpStream};
+use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use cluster_tests::binary::packmaster;
 use cluster_tests::child::{Limited, Running};
 use cluster_tests::client::record;
 use cluster_tests::journal::median;
+use cluster_tests::mock_s3::{Bucket, MockS3, encode_object};
 use packmaster_core::shelf::testing::plain_file;
 use packmaster_core::types::Chain;
 use serde_json::{Value, json};
@@ -28,17 +25,17 @@ const DELAY: Duration = Duration::from_millis(20);
 const SAMPLE: usize = 100;
 const FOLDER: &str = "v2-t0001-n000001-plain-0000000000000000-0000000000000000";
 
-type Objects = BTreeMap<String, Vec<u8>>;
-
 pub fn run(options: &Options) {
     let (count, runs) = (options.objects.unwrap_or(10_000) as usize, options.rounds(5));
-    let (file, objects) = archive(count);
-    let keys: Vec<String> = objects.keys().take(SAMPLE).cloned().collect();
-    let server = serve(objects);
+    let server = MockS3::start();
+    server.bucket().page_delay = DELAY;
+    server.bucket().object_delay = DELAY;
+    let file = write_archive(&mut server.bucket(), count);
+    let keys = Vec::from_iter(server.bucket().keys().into_iter().take(SAMPLE));
     let (mut restores, mut ratios, mut peaks) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..runs {
-        let serial = one_by_one(server, &keys) * count as f64 / keys.len() as f64;
-        let (seconds, peak_mib) = restore(server, &file);
+        let serial = one_by_one(server.address, &keys) * count as f64 / keys.len() as f64;
+        let (seconds, peak_mib) = restore(&server, &file);
         println!("restore {seconds:.2} s, {peak_mib:.0} MiB; one request at a time {serial:.0} s");
         restores.push(seconds);
         ratios.push(serial / seconds);
@@ -50,14 +47,11 @@ pub fn run(options: &Options) {
     );
 }
 
-/// A plain file with this many transactions of 2 KiB, and its archive with one object for each.
-fn archive(count: usize) -> (Vec<u8>, Objects) {
-    let mut objects = Objects::new();
-    let mut put = |name: &str, mut header: Value, payload: &[u8]| {
-        (header["name"], header["encoding"]) =
-            (json!(format!("{FOLDER}/{name}")), json!("identity"));
-        let body = [format!("packmaster archive 2\n{header}\n").as_bytes(), payload].concat();
-        objects.insert(format!("{FOLDER}/{name}"), [&body[..], &Sha1::digest(&body)].concat());
+/// Stores a plain file with this many transactions of 2 KiB, in one object for each. Returns the file.
+fn write_archive(bucket: &mut Bucket, count: usize) -> Vec<u8> {
+    let mut put = |name: &str, header: Value, payload: &[u8]| {
+        let key = format!("{FOLDER}/{name}");
+        bucket.put(&key, encode_object(&key, header, payload));
     };
     let (mut file, mut from, mut parent) = (plain_file(&[], &[]), 0, Chain::ZERO);
     for nth in 0..count {
@@ -73,56 +67,7 @@ fn archive(count: usize) -> (Vec<u8>, Objects) {
         put("head", header, &[]);
         (from, parent) = (file.len(), hash);
     }
-    (file, objects)
-}
-
-fn serve(objects: Objects) -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("listen");
-    let (address, objects) = (listener.local_addr().expect("an address"), Arc::new(objects));
-    std::thread::spawn(move || {
-        for mut stream in listener.incoming().flatten() {
-            let objects = objects.clone();
-            let mut lines = BufReader::new(stream.try_clone().expect("share the socket")).lines();
-            std::thread::spawn(move || {
-                while let Some(Ok(request)) = lines.next() {
-                    lines
-                        .by_ref()
-                        .map_while(Result::ok)
-                        .take_while(|line| !line.is_empty())
-                        .count();
-                    let body = answer(&objects, request.split(' ').nth(1).expect("a path"));
-                    let head = format!(
-                        "HTTP/1.1 200 OK\r\nContent-Length: {}\r\nETag: \"x\"\r\n\
-                         Last-Modified: Thu, 01 Jan 2026 00:00:00 GMT\r\n\r\n",
-                        body.len()
-                    );
-                    std::thread::sleep(DELAY);
-                    // The client may have ended.
-                    let _ = stream.write_all(&[head.as_bytes(), &body].concat());
-                }
-            });
-        }
-    });
-    address
-}
-
-fn answer(objects: &Objects, path: &str) -> Vec<u8> {
-    let Some((_, query)) = path.split_once('?') else {
-        return objects[path.trim_start_matches("/bucket/")].clone();
-    };
-    let after = query.split('&').find_map(|pair| pair.strip_prefix("continuation-token="));
-    let after = after.unwrap_or_default().replace("%2F", "/");
-    let page: Vec<_> =
-        objects.range((Bound::Excluded(after), Bound::Unbounded)).take(1000).collect();
-    let mut xml = "<ListBucketResult>".to_owned();
-    for (key, bytes) in &page {
-        let (len, time) = (bytes.len(), "<LastModified>2026-01-01T00:00:00Z</LastModified>");
-        xml += &format!("<Contents><Key>{key}</Key><Size>{len}</Size>{time}</Contents>");
-    }
-    if let Some((last, _)) = page.get(999) {
-        xml += &format!("<NextContinuationToken>{last}</NextContinuationToken>");
-    }
-    (xml + "</ListBucketResult>").into_bytes()
+    file
 }
 
 /// Seconds for fetching these objects over one connection.
@@ -141,13 +86,11 @@ fn one_by_one(server: SocketAddr, keys: &[String]) -> f64 {
 }
 
 /// Seconds, and the peak of resident memory in MiB.
-fn restore(server: SocketAddr, file: &[u8]) -> (f64, f64) {
+fn restore(server: &MockS3, file: &[u8]) -> (f64, f64) {
     let dir = tempfile::tempdir().expect("create a directory");
-    let mut command = Command::new(packmaster());
+    let mut command = server.command("bench");
     command.args(["replicate", "-s", "archive:s3://bucket", "-d", "restored.durus"]);
-    command.current_dir(dir.path()).env_clear().stdout(Stdio::null());
-    command.env("AWS_ENDPOINT", format!("http://{server}")).env("AWS_ALLOW_HTTP", "true");
-    command.env("AWS_ACCESS_KEY_ID", "bench").env("AWS_SECRET_ACCESS_KEY", "bench");
+    command.current_dir(dir.path()).stdout(Stdio::null());
     let (began, mut peak_mib) = (Instant::now(), 0.0_f64);
     let mut child = Running::start(&mut command);
     while child.try_wait().expect("query packmaster").is_none() {

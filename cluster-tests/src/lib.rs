@@ -22,6 +22,7 @@ pub mod invited;
 pub mod journal;
 pub mod lines;
 pub mod load;
+pub mod mock_s3;
 pub mod net;
 pub mod permit;
 pub mod ports;

@@ -1,115 +1,32 @@
 //! A cluster's archive in stores that differ from the usual one. The store is a bucket in memory, on loopback.
 
-use std::collections::BTreeMap;
 use std::fs;
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{TcpListener, TcpStream};
-use std::process::Command;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::MutexGuard;
 
-use cluster_tests::binary::packmaster;
 use cluster_tests::cluster::{Builder, Cluster};
+use cluster_tests::mock_s3::{Bucket, Fault, MockS3, Request, Verb};
 use serde_json::Value;
 
 use crate::copies::lost_archive::{follow_advice, oldest_time};
 use crate::copies::own_archive::{archived, set, wait_archive};
 
-/// Gets the head of a request in lower case, and may return a status and an error code.
-type Refusal = fn(&str) -> Option<(u16, &'static str)>;
+type Script = fn(&Request) -> Option<Fault>;
 
-#[derive(Default)]
-struct Bucket {
-    objects: BTreeMap<String, Vec<u8>>,
-    requests: usize,
-    refusal: Option<Refusal>,
-}
-
-impl Bucket {
-    fn answer(&mut self, head: &str, body: Vec<u8>) -> (u16, Vec<u8>) {
-        self.requests += 1;
-        let error =
-            |(status, code)| (status, format!("<Error><Code>{code}</Code></Error>").into_bytes());
-        if let Some(refusal) = self.refusal.and_then(|refusal| refusal(&head.to_ascii_lowercase()))
-        {
-            return error(refusal);
-        }
-        let [verb, path] = [0, 1].map(|nth| head.split(' ').nth(nth).unwrap());
-        match (verb, path.strip_prefix("/bucket/")) {
-            ("GET", None) => {
-                let prefix = path
-                    .split("prefix=")
-                    .nth(1)
-                    .unwrap()
-                    .split('&')
-                    .next()
-                    .unwrap()
-                    .replace("%2F", "/");
-                let item = |(key, bytes): (&String, &Vec<u8>)| {
-                    let time = "<LastModified>2026-01-01T00:00:00Z</LastModified>";
-                    format!(
-                        "<Contents><Key>{key}</Key><Size>{}</Size>{time}</Contents>",
-                        bytes.len()
-                    )
-                };
-                let items = String::from_iter(
-                    self.objects.iter().filter(|(key, _)| key.starts_with(&prefix)).map(item),
-                );
-                return (200, format!("<ListBucketResult>{items}</ListBucketResult>").into_bytes());
-            }
-            ("GET", Some(key)) => {
-                return self
-                    .objects
-                    .get(key)
-                    .map_or(error((404, "NoSuchKey")), |bytes| (200, bytes.clone()));
-            }
-            ("PUT", Some(key)) => _ = self.objects.insert(key.to_owned(), body),
-            ("DELETE", Some(key)) => _ = self.objects.remove(key),
-            // Such as the removal of several objects at once.
-            _ => return error((400, "NotImplemented")),
-        }
-        (200, Vec::new())
-    }
-}
-
-fn serve(stream: TcpStream, bucket: &Mutex<Bucket>) -> Option<()> {
-    let mut reader = BufReader::new(&stream);
-    let mut head = String::new();
-    while !head.ends_with("\r\n\r\n") {
-        reader.read_line(&mut head).ok().filter(|len| *len > 0)?;
-    }
-    let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
-    let mut body = vec![0; length.unwrap_or(0)];
-    reader.read_exact(&mut body).ok()?;
-    let (status, body) = bucket.lock().unwrap().answer(&head, body);
-    let headers =
-        "ETag: \"1\"\r\nLast-Modified: Thu, 01 Jan 2026 00:00:00 GMT\r\nConnection: close";
-    let head = format!("HTTP/1.1 {status} \r\nContent-Length: {}\r\n{headers}\r\n\r\n", body.len());
-    (&stream).write_all(&[head.as_bytes(), &body].concat()).ok()
-}
-
+/// A node that reads its keys from a file.
 struct Site {
     cluster: Cluster,
-    bucket: Arc<Mutex<Bucket>>,
+    s3: MockS3,
 }
 
 impl Site {
     /// A single node whose archive has two folders, and was verified.
-    fn start(refusal: Option<Refusal>) -> Site {
-        let bucket = Arc::new(Mutex::new(Bucket { refusal, ..Bucket::default() }));
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let mut site =
-            Site { cluster: Builder::default().nodes(1).prepare(), bucket: bucket.clone() };
+    fn start(script: Script) -> Site {
+        let mut site = Site { cluster: Builder::default().nodes(1).prepare(), s3: MockS3::start() };
+        site.bucket().set_script(script);
         site.write_key("first");
-        let mut command = Command::new(packmaster());
-        command
-            .env_clear()
-            .env("AWS_ENDPOINT", format!("http://{}", listener.local_addr().unwrap()));
-        command
-            .env("AWS_ALLOW_HTTP", "true")
-            .env("AWS_SHARED_CREDENTIALS_FILE", site.cluster.dir().join("keys"));
-        std::thread::spawn(move || {
-            listener.incoming().flatten().for_each(|stream| _ = serve(stream, &bucket))
-        });
+        let mut command = site.s3.command("");
+        command.env_remove("AWS_ACCESS_KEY_ID").env_remove("AWS_SECRET_ACCESS_KEY");
+        command.env("AWS_SHARED_CREDENTIALS_FILE", site.cluster.dir().join("keys"));
         site.cluster.launch_by(0, command);
         site.cluster.wait_healthy();
         set(&site.cluster, "archive.every", "1s");
@@ -127,7 +44,7 @@ impl Site {
     }
 
     fn bucket(&self) -> MutexGuard<'_, Bucket> {
-        self.bucket.lock().unwrap()
+        self.s3.bucket()
     }
 
     #[track_caller]
@@ -143,26 +60,28 @@ impl Site {
 
 #[test]
 fn object_lock_new_keys_and_the_removal_of_single_objects_need_no_setting() {
-    let site = Site::start(Some(|head| {
-        let is_unchecked = head.starts_with("put") && !head.contains("x-amz-checksum-");
-        is_unchecked.then_some((400, "Content-MD5 OR x-amz-checksum- HTTP header is required"))
-    }));
+    let site = Site::start(|request| {
+        let is_unchecked = request.verb == Verb::Put && !request.has_checksum();
+        is_unchecked
+            .then_some(Fault::Error(400, "Content-MD5 OR x-amz-checksum- HTTP header is required"))
+    });
     // Another store refuses the checksums. The next term of the archiver does not know of the first one.
-    site.bucket().refusal = Some(|head| {
-        let is_denied = head.starts_with("delete") || head.contains("x-amz-checksum-");
-        is_denied.then_some((403, "AccessDenied"))
+    site.bucket().set_script(|request| {
+        let is_denied = request.verb == Verb::Delete || request.has_checksum();
+        is_denied.then_some(Fault::Error(403, "AccessDenied"))
     });
     set(&site.cluster, "archive.keep", "1s");
     archived(&site.cluster, 3);
     site.wait_text("error", "cannot remove old folders");
     assert_eq!(site.cluster.metric(0, "packmaster_archive_failing"), Some(1));
 
-    site.bucket().refusal =
-        Some(|head| (!head.contains("credential=second/")).then_some((400, "ExpiredToken")));
+    site.bucket().set_script(|request| {
+        (request.access_key() != "second").then_some(Fault::Error(400, "ExpiredToken"))
+    });
     site.write_key("second");
     archived(&site.cluster, 4);
     site.wait("the removal", |archive| {
-        let is_removed = !site.bucket().objects.keys().any(|key| key.contains("-n000001-"));
+        let is_removed = !site.bucket().keys().iter().any(|key| key.contains("-n000001-"));
         is_removed && archive["error"].is_null() && archive["fault"].is_null()
     });
     site.cluster.finish();
@@ -170,63 +89,61 @@ fn object_lock_new_keys_and_the_removal_of_single_objects_need_no_setting() {
 
 #[test]
 fn an_idle_archive_sends_no_requests_and_an_emptied_one_begins_again_with_a_fault() {
-    let site = Site::start(None);
+    let site = Site::start(|_| None);
     // Each update makes the archive less behind.
     let (mut requests, mut behind, mut quiet_updates) = (0, 0.0, 0);
     site.cluster.wait_for("five updates without a request", |_| {
         let now = site.wait("the status", |_| true)["behind_seconds"].as_f64()?;
         quiet_updates += u32::from(now < std::mem::replace(&mut behind, now));
-        let before = std::mem::replace(&mut requests, site.bucket().requests);
+        let before = std::mem::replace(&mut requests, site.bucket().log.len());
         quiet_updates *= u32::from(before == requests);
         (quiet_updates >= 5).then_some(())
     });
 
-    site.bucket().objects.clear();
+    site.bucket().clear();
     archived(&site.cluster, 3);
     site.wait_text("fault", "a new copy was started");
     let archive = site.wait("its verification", |archive| archive["verified"].is_string());
-    assert!(archive["fault"].is_string() && !site.bucket().objects.is_empty(), "{archive}");
+    assert!(archive["fault"].is_string() && !site.bucket().keys().is_empty(), "{archive}");
     follow_advice(&site.cluster, &archive);
     site.cluster.finish();
 }
 
 #[test]
 fn a_bucket_that_comes_back_empty_gets_the_generations_that_were_kept_for_it() {
-    let site = Site::start(None);
-    site.bucket().refusal = Some(|_| Some((404, "NoSuchBucket")));
-    site.bucket().objects.clear();
+    let site = Site::start(|_| None);
+    site.bucket().set_script(|_| Some(Fault::Error(404, "NoSuchBucket")));
+    site.bucket().clear();
     for n in [3, 4] {
         crate::support::standby::put(site.cluster.nodes[0].durus, n);
         site.cluster.ctl(&["pack", "--wait"]).done();
     }
-    site.bucket().refusal = None;
+    site.bucket().clear_script();
     archived(&site.cluster, 5);
-    let folder = |key: &String| key.rsplit_once('/').unwrap().0.to_owned();
-    let folders = std::collections::BTreeSet::from_iter(site.bucket().objects.keys().map(folder));
+    let folders = site.bucket().folders();
     assert_eq!(folders.len(), 3, "one for each of the generations 2 to 4: {folders:?}");
     site.cluster.finish();
 }
 
 #[test]
 fn objects_in_a_cold_storage_class_are_a_fault_and_not_vouched_for() {
-    let site = Site::start(None);
+    let site = Site::start(|_| None);
     let before = site.wait("its reach", |archive| archive["reaches_back_to"].is_string());
     // Lifecycle rules may spare small objects, or take the whole folder.
-    fn is_old(head: &str) -> bool {
-        head.lines()
-            .next()
-            .is_some_and(|line| line.starts_with("get /bucket/") && line.contains("-n000001-"))
+    const COLD: Fault = Fault::Error(403, "InvalidObjectState");
+    fn is_old(request: &Request) -> bool {
+        request.verb == Verb::Get && request.key.contains("-n000001-")
     }
-    let pieces: Refusal =
-        |head| (is_old(head) && head.contains("/0000")).then_some((403, "InvalidObjectState"));
-    let folder: Refusal = |head| is_old(head).then_some((403, "InvalidObjectState"));
+    let pieces: Script =
+        |request| (is_old(request) && request.key.contains("/0000")).then_some(COLD);
+    let folder: Script = |request| is_old(request).then_some(COLD);
     set(&site.cluster, "scrub.every", "2s");
-    for refusal in [pieces, folder] {
-        site.bucket().refusal = Some(refusal);
+    for script in [pieces, folder] {
+        site.bucket().set_script(script);
         site.wait_text("fault", "Glacier");
         site.wait("a shorter reach", |archive| oldest_time(archive) > oldest_time(&before));
         assert_eq!(site.cluster.metric(0, "packmaster_archive_damaged"), Some(1));
-        site.bucket().refusal = None;
+        site.bucket().clear_script();
         site.wait("all of it", |archive| {
             archive["fault"].is_null() && archive["reaches_back_to"] == before["reaches_back_to"]
         });
@@ -236,16 +153,18 @@ fn objects_in_a_cold_storage_class_are_a_fault_and_not_vouched_for() {
 
 #[test]
 fn a_bucket_over_its_quota_is_pruned_and_then_gets_the_new_generation() {
-    let site = Site::start(None);
-    let has_oldest = || site.bucket().objects.keys().any(|key| key.contains("-n000001-"));
-    site.bucket().refusal = Some(|head| head.starts_with("put").then_some((403, "QuotaExceeded")));
+    let site = Site::start(|_| None);
+    let has_oldest = || site.bucket().keys().iter().any(|key| key.contains("-n000001-"));
+    site.bucket().set_script(|request| {
+        (request.verb == Verb::Put).then_some(Fault::Error(403, "QuotaExceeded"))
+    });
     site.cluster.ctl(&["pack", "--wait"]).done();
     site.wait_text("error", "QuotaExceeded");
     assert!(has_oldest());
     set(&site.cluster, "archive.keep", "1s");
     site.wait("the removal", |_| !has_oldest());
 
-    site.bucket().refusal = None;
+    site.bucket().clear_script();
     archived(&site.cluster, 3);
     site.wait("a sound archive", |archive| {
         archive["error"].is_null() && archive["fault"].is_null()
