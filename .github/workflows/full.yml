@@ -14,5 +14,5 @@ jobs:
     uses: ./.github/workflows/stages.yml
     with:
       stages: >-
-        ["simulator", "soak", "processes", "arm", "wheel", "bare", "monitoring", "deployment", "power", "packaging",
-        "fuzz"]
+        ["simulator", "soak", "processes", "s3", "arm", "wheel", "bare", "monitoring", "deployment", "power",
+        "packaging", "fuzz"]

@@ -35,8 +35,8 @@ jobs:
       - name: Install the keys with which debootstrap checks Debian
         if: matrix.stage == 'deployment' || matrix.stage == 'bare' || matrix.stage == 'power'
         run: sudo apt-get update -qq && sudo apt-get install -y -qq debian-archive-keyring
-      - name: Install micromamba, which brings Kubernetes and cargo-deny
-        if: matrix.stage == 'deployment' || matrix.stage == 'lints'
+      - name: Install micromamba, which brings Kubernetes, cargo-deny and the S3 servers
+        if: matrix.stage == 'deployment' || matrix.stage == 'lints' || matrix.stage == 's3'
         uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none

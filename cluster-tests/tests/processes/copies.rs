@@ -20,6 +20,7 @@ pub mod replicate;
 pub mod restore;
 pub mod rough_restore;
 pub mod rough_s3;
+pub mod s3_server;
 pub mod undo;
 pub mod way_back;
 pub mod wrong_clocks;
