@@ -16,6 +16,7 @@ mod growth;
 mod large_file;
 mod membership;
 mod memory;
+mod old_archive;
 mod own_archive;
 mod pack;
 mod pack_busy;
@@ -38,7 +39,7 @@ use support::Options;
 /// A name, what the bench measures, its parts, and its function.
 type Bench = (&'static str, &'static str, &'static [&'static str], fn(&Options));
 
-const BENCHES: [Bench; 28] = [
+const BENCHES: [Bench; 29] = [
     ("application", "what a Python application feels", application::PARTS, application::run),
     ("archive", "a restore from a distant S3", &[], archive::run),
     ("backup", "a backup, beside cp, sync and sha1sum", &[], backup::run),
@@ -59,6 +60,7 @@ const BENCHES: [Bench; 28] = [
     ),
     ("membership", "nodes that come back or join", &[], membership::run),
     ("memory", "the memory that a large commit takes", &[], memory::run),
+    ("old_archive", "what the age of an archive costs", old_archive::PARTS, old_archive::run),
     ("own_archive", "a cluster's archive and its restore", own_archive::PARTS, own_archive::run),
     ("pack", "an offline pack, beside stock Durus", &[], pack::run),
     ("pack_busy", "a pack beside a writer of 10 MiB/s", pack_busy::PARTS, pack_busy::run),
@@ -81,7 +83,7 @@ const BENCHES: [Bench; 28] = [
 
 fn main() {
     let options = Options::parse();
-    let Some(wanted) = &options.name else {
+    let Some(wanted) = options.name.as_ref().map(|name| name.replace('-', "_")) else {
         for (name, about, parts, _) in BENCHES {
             println!("{name:<14}{about}");
             if !parts.is_empty() {
@@ -91,7 +93,7 @@ fn main() {
         println!("\n{}", Options::command().render_help());
         return;
     };
-    let Some((name, _, parts, run)) = BENCHES.into_iter().find(|(name, ..)| name == wanted) else {
+    let Some((name, _, parts, run)) = BENCHES.into_iter().find(|(name, ..)| *name == wanted) else {
         refuse(format!("there is no bench {wanted}; run without a name for a list"));
     };
     if let Some(part) = options.parts.iter().find(|part| !parts.contains(&part.as_str())) {
