@@ -21,6 +21,8 @@ use crate::tools::last::LastTransaction;
 use crate::tools::shelf::past::PointInTime;
 use crate::tools::{file_name_timestamp, open_read_only, own_command_replacing};
 
+const MARKER_SUFFIX: &str = ".restoring";
+
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("of_archive").args(["at_seq", "at_time", "identity", "up_to",
     "take_over_archive"]).multiple(true).requires("restore"))]
@@ -136,6 +138,21 @@ impl ServeRestoreArgs {
     }
 }
 
+/// Refuses to create an empty database in the place of one whose restore has not finished.
+pub(super) fn refuse_if_unfinished(file: &Path) -> Result<()> {
+    let leftovers = [MARKER_SUFFIX, &partial_file_name("")].map(|suffix| with_suffix(file, suffix));
+    let found = leftovers.iter().filter(|path| path.exists()).map(|path| super::quoted_path(path));
+    let found = Vec::from_iter(found);
+    ensure!(
+        file.exists() || found.is_empty(),
+        "a restore of {} has not finished. Repeat that command, which continues where it has stopped. To begin with an \
+         empty database instead: rm {}",
+        file.display(),
+        found.join(" ")
+    );
+    Ok(())
+}
+
 /// Keeps a restored file from being in the way of the same command, until that file has its node.
 pub(super) struct UnfinishedRestore<'a> {
     file: &'a Path,
@@ -147,7 +164,7 @@ pub(super) struct UnfinishedRestore<'a> {
 impl<'a> UnfinishedRestore<'a> {
     pub fn begin(file: &'a Path, home: &'a EnrolmentDirectory) -> Result<UnfinishedRestore<'a>> {
         check_file_path(file)?;
-        let path = with_suffix(file, ".restoring");
+        let path = with_suffix(file, MARKER_SUFFIX);
         let has_file = file.symlink_metadata().is_ok();
         ensure!(
             !has_file || path.exists(),

@@ -27,7 +27,7 @@ use packmaster_server::runtime::systemd::own_unit_name;
 use packmaster_server::security::Role;
 
 use super::addresses::AddressOptions;
-use super::restore::{ServeRestoreArgs, UnfinishedRestore};
+use super::restore::{ServeRestoreArgs, UnfinishedRestore, refuse_if_unfinished};
 use super::{
     check_addresses, check_service_conflicts, claim_to_start, create_and_lock_directory,
     directories_to_be_created, exit_code_advising_root, exit_code_of, imported, ports, quoted_path,
@@ -297,6 +297,7 @@ fn check_may_create_database(args: &Args, file: &Path, home: &EnrolmentDirectory
         if File::open(file).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied) {
             packmaster_server::sudo::note_needs_owner_of(file);
         }
+        refuse_if_unfinished(file)?;
         check_import(&config)?;
         imported::refuse_if_marked(file, home, args.single.port.filter(|_| args.has_data_option))?;
         config.import.iter().try_for_each(|file| check_file_format(file))?;
