@@ -1,6 +1,6 @@
 //! Parses points in time on the command line. Each parser prints to standard error how it has understood its text.
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 use chrono::{
     DateTime, Days, FixedOffset, Local, MappedLocalTime, Offset, SecondsFormat, TimeZone, Utc,
 };
@@ -87,6 +87,14 @@ fn parse_unambiguous_us(text: &str, now_us: u64, side: TimeDirection) -> Result<
     let time_us = point_in_time_us(text, now_us, side)?;
     if is_date_without_zone(text) {
         refuse_unless_utc(time_us, now_us, &Local)?;
+        // chrono takes a zone that it cannot read for UTC, such as "CET-1CEST", which lacks the dates of the summer.
+        let zone = std::env::var("TZ").unwrap_or_default();
+        ensure!(
+            !zone.contains(|digit| ('1'..='9').contains(&digit)),
+            "this host's time zone {zone:?} is not UTC, so the time needs a zone. For local time, add what `date +%:z` \
+             prints. For UTC, write {}",
+            format_rfc3339(time_us)
+        );
     }
     Ok(time_us)
 }

@@ -144,6 +144,11 @@ fn a_time_needs_its_zone_unless_the_host_has_utc_and_printed_times_can_be_pasted
     for (zone, command) in ["EST5", "GMT0BST,M3.5.0/1,M10.5.0"].iter().cycle().zip(commands) {
         hosts.refuses(0, &format!("TZ={zone} packmaster {command} '{wall}'"), "needs a zone");
     }
+    hosts.refuses(
+        0,
+        &format!("TZ=CET-1CEST packmaster ctl history --since '{wall}'"),
+        "needs a zone",
+    );
     hosts.type_in(0, &format!("TZ=UTC0 packmaster ctl history --since '{wall}'"));
 
     let restore = "TZ=EST5 packmaster ctl restore --yes --at-time";
@@ -158,4 +163,15 @@ fn a_time_needs_its_zone_unless_the_host_has_utc_and_printed_times_can_be_pasted
     let history = hosts.type_in(0, "packmaster ctl history");
     let decided = history.lines().nth(2).unwrap().split_whitespace().nth(1).unwrap();
     hosts.type_in(0, &format!("TZ=EST5 packmaster ctl history --since {decided}"));
+}
+
+#[test]
+fn an_unfinished_restore_is_not_replaced_by_an_empty_database() {
+    let Some(hosts) = Hosts::new() else { return };
+    for leftover in ["shop.durus.part", "shop.durus.restoring"] {
+        hosts.type_in(0, &format!("touch {leftover}"));
+        let printed = hosts.refuses(0, "packmaster serve --file shop.durus", "has not finished");
+        hosts.type_in(0, printed.rsplit_once("instead: ").unwrap().1);
+        assert_eq!(hosts.type_in(0, "ls | grep -c shop || true"), "0");
+    }
 }

@@ -15,7 +15,7 @@ use crate::ctl::{CtlOutput, POLL_INTERVAL, success_output};
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples: packmaster ctl promote n2 --dry-run
-          packmaster ctl promote n2 --at '2027-01-09 02:00'
+          packmaster ctl promote n2 --at '2027-01-09 02:00+01:00'
           packmaster ctl promote n2 --reason 'kernel update of n1'")]
 pub struct Args {
     /// Name of the member that becomes master

@@ -57,7 +57,7 @@ Examples:
   packmaster ctl restore --at-seq 1234
   packmaster ctl restore --from friday.durus --yes
   packmaster ctl restore - --yes <friday.durus
-  packmaster ctl restore --from s3://bucket/site --at-time \"2026-12-18 18:00\""
+  packmaster ctl restore --from s3://bucket/site --at-time \"2026-12-18 18:00+01:00\""
 )]
 pub struct Args {
     #[command(flatten)]
