@@ -26,7 +26,7 @@ const FORBIDDEN: [&str; 16] = [
 ];
 
 /// The modules that may use them, with the modules below them.
-const EXEMPT: [&str; 17] = [
+const EXEMPT: [&str; 18] = [
     // They are the durable ways.
     "server/disk/durable",
     "server/disk/posix",
@@ -39,6 +39,7 @@ const EXEMPT: [&str; 17] = [
     "server/enrolment/original",
     // No later start needs what they write.
     "cli/ctl/recover/restore/pipe",
+    "cli/ctl/recover/restore/scratch",
     "cli/tools/drill",
     "cli/tools/manual",
     "cli/tools/playground",

@@ -186,8 +186,8 @@ impl Reader {
         let newest = &listing.folders.last()?.name;
         if chosen.timeline < newest.timeline {
             return Some(format!(
-                "this state belongs to timeline {}; a rollback has since started timeline {}, which may lack the last \
-                 commits of this state",
+                "this state belongs to timeline {}; a rollback or a takeover has since started timeline {}, which may \
+                 lack the last commits of this state",
                 chosen.timeline, newest.timeline
             ));
         }

@@ -30,8 +30,12 @@ pub(super) fn find_failing_backups(facts: &Facts<'_>) -> Vec<Finding> {
         return Vec::new();
     }
     let since = age(ago_us(attempts.first_wall_us) as f64 / 1e6);
-    let never = if backups.last_backup.is_none() { ", and none has ever succeeded" } else { "" };
     let cause = if attempts.why.is_empty() { "it was interrupted" } else { &attempts.why };
+    if !is_job {
+        let text = format!("This database has no copy: a backup has failed {since} ago ({cause}).");
+        return vec![Finding::new(text, ctl("backup --help", "make a backup, or set archive.url"))];
+    }
+    let never = if backups.last_backup.is_none() { ", and none has ever succeeded" } else { "" };
     let text = format!("Every backup of the last {since} has failed{never} ({cause}).");
     vec![Finding::new(
         text,

@@ -10,6 +10,11 @@ use crate::next_step::{NextStep, ctl, quoted, run};
 /// The code of the problem, for the commands that refuse while it lasts.
 pub const COMMITS_MISSING_CODE: &str = "commits_missing";
 
+/// A clone has its original's host name, path and disk, so neither of the two can tell which one it is.
+const CLONE_CASES: &str = " If this host is a clone, accept nothing, since that takes the archive from the original: \
+    stop the node, and run `packmaster ctl copy new-database --from-another-host` here. If a clone of this host has \
+    written those commits, restore nothing: stop the clone, and accept the loss.";
+
 impl Status {
     /// Whether commits are missing because the only node has a file of an earlier generation, which it cannot serve.
     pub fn is_missing_generation(&self) -> bool {
@@ -27,10 +32,13 @@ pub(super) fn find_missing_commits(facts: &Facts<'_>) -> Vec<Finding> {
     let Some((member, record)) = view.missing_commits() else { return Vec::new() };
     let name = &member.name;
     let evidence = Vec::from_iter(record.evidence.iter().map(describe)).join("; ");
-    let text = format!(
+    let mut text = format!(
         "{name} runs on an older copy of its data: {evidence}. If another disk, directory or data file has the missing \
          commits, stop the node, and put that one back."
     );
+    if record.evidence.iter().all(|evidence| evidence.source() == Source::Archive) {
+        text += CLONE_CASES;
+    }
     let why =
         "only if the missing commits are gone for good: gives them up, and takes commits again";
     let accept = Finding::new(text, ctl("accept-loss", why)).about(name);

@@ -93,7 +93,10 @@ pub(super) fn explain_s3_error(error: &object_store::Error, asks_machine: bool) 
             "ExpiredToken",
             "the keys have expired: put new ones into AWS_SHARED_CREDENTIALS_FILE, which needs no restart",
         ),
-        ("NoSuchBucket", "the bucket does not exist: create it first"),
+        (
+            "NoSuchBucket",
+            "the bucket does not exist: check its name and the endpoint, or create it",
+        ),
         (
             "AccessDenied",
             "access is denied: the keys must be allowed to list, get and put objects, and also to delete objects if \
