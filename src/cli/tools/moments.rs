@@ -99,8 +99,8 @@ fn parse_unambiguous_us(text: &str, now_us: u64, side: TimeDirection) -> Result<
     Ok(time_us)
 }
 
-/// `time_us` is a date without a zone, read as UTC. A zone that agrees with UTC only in winter counts as another one, so
-/// that a script does not begin to fail in spring.
+/// `time_us` is a date without a zone, read as UTC. A zone that agrees with UTC only in winter counts as another one,
+/// so that a script does not begin to fail in spring.
 fn refuse_unless_utc(time_us: u64, now_us: u64, zone: &impl TimeZone) -> Result<()> {
     let date = |time_us: u64| DateTime::from_timestamp_micros(time_us as i64).unwrap_or_default();
     let wall = date(time_us).naive_utc();

@@ -102,8 +102,8 @@ impl FileCopy {
         read
     }
 
-    /// Fetches what a read of `from..to` needs, and writes it whenever a step's worth has arrived. One transaction may be
-    /// most of the file.
+    /// Fetches what a read of `from..to` needs, and writes it whenever a step's worth has arrived. One transaction may
+    /// be most of the file.
     fn fetch_in_steps(
         &self,
         state: &mut FileCopyProgress,

@@ -224,8 +224,8 @@ impl S3Store {
 
     /// Lists one page of the names directly below `parent` that begin with `prefix`.
     ///
-    /// The library fails a whole page for one key that is no valid path, but names that key. So the page is halved until
-    /// it ends before that key, or has only that key, which is then skipped.
+    /// The library fails a whole page for one key that is no valid path, but names that key. So the page is halved
+    /// until it ends before that key, or has only that key, which is then skipped.
     fn list_page(
         &self,
         parent: &Path,

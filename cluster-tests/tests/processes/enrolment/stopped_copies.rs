@@ -118,7 +118,8 @@ fn a_closed_pipe_changes_no_verdict() {
     ] {
         let status = |output: &str| {
             let run = format!("subprocess.call('packmaster {command}'.split(), stdout={output})");
-            hosts.type_in(0, &format!("python -c \"import os, subprocess; r, w = os.pipe(); os.close(r); print({run})\""))
+            let pipe = "import os, subprocess; r, w = os.pipe(); os.close(r)";
+            hosts.type_in(0, &format!("python -c \"{pipe}; print({run})\""))
         };
         let verdict = status("subprocess.DEVNULL");
         assert_eq!(status("w"), verdict, "{command}");

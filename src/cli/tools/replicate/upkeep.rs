@@ -1,4 +1,5 @@
-//! Lists and prunes the archive of a replica, on a thread of its own. Both may take hours, and no upload waits for that.
+//! Lists and prunes the archive of a replica, on a thread of its own. Both may take hours, and no upload waits for
+//! that.
 
 use std::sync::Arc;
 use std::thread::JoinHandle;

@@ -157,8 +157,9 @@ pub(super) fn find_recent_taking_back(facts: &Facts<'_>) -> Vec<Finding> {
             report.displaced_writer,
             age(ago_us as f64 / 1e6)
         );
-        let why = "the timeline before the newest ends with the copy's commits. Stop the copy. A single node can become \
-            a database of its own: run `packmaster ctl copy new-database --from-another-host` there, and not here";
+        let why = "the timeline before the newest ends with the copy's commits. Stop the copy. A single node can \
+            become a database of its own: run `packmaster ctl copy new-database --from-another-host` there, and not \
+            here";
         (ago_us < EVENT_REPORT_DURATION_US).then(|| Finding::new(text, list_archive(archive, why)))
     })
 }

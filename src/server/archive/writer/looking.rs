@@ -1,8 +1,8 @@
 //! Finds out where the archive ends, at a cost that does not grow with its age.
 //!
 //! While the names of the folders and the newest folder each fit into a page, every update lists them. Of a larger
-//! archive, the writer lists only the end, and only when `head`, `next` or the last piece is not what it has left there.
-//! What lies before the end is listed in the background, and reaches the writer as an `Audit`.
+//! archive, the writer lists only the end, and only when `head`, `next` or the last piece is not what it has left
+//! there. What lies before the end is listed in the background, and reaches the writer as an `Audit`.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -152,8 +152,8 @@ impl Writer {
         }))
     }
 
-    /// Returns the offset up to which `file` was compared with `newest` before. If no chain stands for the bytes between
-    /// that and the listed end, lists the whole folder.
+    /// Returns the offset up to which `file` was compared with `newest` before. If no chain stands for the bytes
+    /// between that and the listed end, lists the whole folder.
     pub(super) fn load_uncompared_pieces(
         &self,
         newest: &mut Folder,

@@ -34,8 +34,9 @@ use crate::tools::{command_line_with_flag, progress_bar_callback};
 
 /// Bytes that are scanned before they are written, few enough for the processor's cache.
 const SCAN_STEP_BYTES: u64 = 1 << 20;
-/// After the base, a scan reads each transaction at once, and reads further ahead only to describe damage. So no further
-/// read is buffered once this many bytes are. An object of the base arrives in many reads, and is buffered whole.
+/// After the base, a scan reads each transaction at once, and reads further ahead only to describe damage. So no
+/// further read is buffered once this many bytes are. An object of the base arrives in many reads, and is buffered
+/// whole.
 const BUFFERED_BYTES_MAX: usize = 64 << 20;
 
 /// Copies and verifies one state of the database, from whichever node can provide it.
