@@ -235,14 +235,17 @@ fn the_archive_is_taken_back_from_a_copy_on_another_host() {
     let Some(mut hosts) = Hosts::new() else { return };
     let production = production(&mut hosts);
     hosts.copy_while_running(0, "site", "staging");
-    // An original that runs meanwhile takes the archive back by itself.
-    production.stop();
+    // An original that looks at the archive before its restart takes it back by itself.
+    let look_every = "packmaster ctl config set --data site/shop.packmaster archive.every";
+    hosts.type_in(0, &format!("{look_every} 1h"));
     let elsewhere = staging_on_another_host();
     let staging = start(&mut hosts, 0, &elsewhere);
     commit_and_archive(&hosts, "2980", "test");
     hosts.type_in(0, "cd staging; packmaster ctl config set archive.keep 1s");
     staging.wait_for_text("the former archive.keep still applies");
+    production.stop();
     let _production = start(&mut hosts, 0, PRODUCTION);
+    hosts.type_in(0, &format!("{look_every} 1s"));
     let (_, advice) = wait_for_problem(&hosts, "site", "on the host far, in /");
     assert!(
         hosts

@@ -176,7 +176,7 @@ mod tests {
         use DecisionKind::{Elect, Fence, Generation, Opened, Restore, RestoreStart};
         let entry = |kind: DecisionKind| control::Decision {
             what: kind.name().into(),
-            wall_us: 1,
+            wall_us: 1000,
             ..control::Decision::default()
         };
         let kinds = [RestoreStart, Fence, Elect, Generation, Restore, Opened, Fence, Elect, Opened];
