@@ -16,10 +16,10 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 pub use line::Line;
-use packmaster_core::admin::{data_reply, done_reply, refusal, rfc3339};
+use packmaster_core::admin::{data_reply, done_reply, refusal};
 use packmaster_proto::admin::{AdminReply, ReadLog, SetLogLevel};
 use rate::LogRateLimiter;
 use rooms::{Levels, level_name, parse_component, parse_level};
@@ -30,7 +30,6 @@ use tail::Tail;
 
 use super::lock;
 use crate::config::{Log, LogFormat};
-use crate::system::wall_us;
 use crate::terminal::escaped;
 
 const QUEUED_RECORDS_MAX: usize = 8192;
@@ -206,7 +205,8 @@ enum Format {
 }
 
 fn text_format(decorator: impl slog_term::Decorator + Send + 'static) -> Format {
-    let time = |to: &mut dyn Write| write!(to, "{}", rfc3339(wall_us()).unwrap_or_default());
+    let time =
+        |to: &mut dyn Write| write!(to, "{}", humantime::format_rfc3339_millis(SystemTime::now()));
     let format = slog_term::FullFormat::new(decorator).use_custom_timestamp(time);
     Format::Text(Box::new(format.use_original_order().build()))
 }
