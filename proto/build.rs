@@ -33,6 +33,8 @@ fn main() -> Result<(), Box<dyn Error>> {
         .boxed(".packmaster.control.Process.exposure")
         .boxed(".packmaster.proxy.Ping.oversized_commit")
         .boxed(".packmaster.proxy.Ping.seen")
+        .boxed(".packmaster.proxy.Ping.slow_commit")
+        .boxed(".packmaster.control.CommitLatency.slow_commit")
         .boxed(".packmaster.control.RestoreSource.upload_end")
         .boxed(".packmaster.admin.ArchiveTurn.foreign_end")
         .boxed(".packmaster.admin.AdminReply.list_lag")

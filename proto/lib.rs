@@ -24,6 +24,8 @@ pub mod admin {
 
     /// Greatest length of a request from ctl.
     pub const ADMIN_BYTES_MAX: u32 = 1 << 20;
+    /// Greatest number of objects in `LocateObjects`.
+    pub const LOCATED_OIDS_MAX: usize = 8192;
     /// The bit in `OfferedFile.id` of a node's files that were listed with `allow_stale`.
     pub const STALE_FILE: u32 = 1 << 31;
 }

@@ -98,6 +98,7 @@ messages!(
     control::RaftRecord,
     control::ReleasedFile,
     control::Seen,
+    control::SlowCommit,
     control::SpaceReport,
     control::TailLost,
     control::LostEnd,
@@ -125,7 +126,7 @@ messages!(
 enums!(control::OddityKind, control::Reason, control::RebaseMethod, control::RetentionClass);
 fields!(Tip: epoch, seq, offset, chain);
 fields!(Append: epoch, boot, generation, base_hash, prev, transactions, want_reply, commit, acknowledged_seq, number,
-    piece);
+    piece, authors);
 fields!(AppendReply: epoch, boot, generation, base_hash, durable, matched, hello, recovering, written, points, number,
     incoming, bad_after);
 

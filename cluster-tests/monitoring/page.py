@@ -8,7 +8,7 @@ from unittest.mock import patch
 from selenium import webdriver
 from selenium.webdriver import ActionChains, Keys
 
-from playground import NAMES, TOOLS, Playground, wait_for
+from playground import TOOLS, Playground, wait_for
 
 SHOTS = TOOLS / 'screenshots'
 AXE = next(TOOLS.glob('lib/*/site-packages/axe_playwright_python/axe.min.js')).read_text()
@@ -103,9 +103,12 @@ def main():
     with Playground(7310) as play, Browser() as browser:
         play.start()
         play.promote('n3')
-        for name in NAMES:
-            play.write_through(name)
+        play.write_through('n2')
         browser.get(play.url('n1'))
+        # n1 is neither the master nor the client's node.
+        browser.wait_text('.charts', 'slowest')
+        for name in ('n1', 'n3'):
+            play.write_through(name)
         browser.execute_script(AXE)
         check(browser, 'healthy', {'.verdict h2': 'Healthy', '.master h3': 'n3', '.charts': 'slowest'})
         check_keyboard(browser, play)

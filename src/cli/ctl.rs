@@ -122,7 +122,7 @@ enum Verb {
     Backup(backup::Args),
     /// Serve the database as of an earlier point in time, read-only
     At(backup::AtArgs),
-    /// Revert one transaction by committing a new one
+    /// Take transactions back with a new one, and keep the others
     Undo(undo::Args),
     /// Return the running cluster to an earlier state
     Restore(restore::Args),

@@ -25,9 +25,11 @@
 pub(crate) mod activity;
 mod caches;
 mod commit;
+mod commit_times;
 mod first_root;
 mod limits;
 pub(crate) mod memory;
+mod names;
 mod oids;
 pub(crate) mod progress;
 pub(crate) mod reads;

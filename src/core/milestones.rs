@@ -8,6 +8,7 @@
 
 use std::cell::{Cell, RefCell};
 
+use bytes::Bytes;
 use packmaster_proto::control::Reason;
 use packmaster_proto::proxy::Measured;
 use serde::{Deserialize, Serialize};
@@ -24,6 +25,8 @@ pub enum Milestone {
     Arrived(CommitId),
     /// A transaction was appended to this node's file in memory.
     Appended(CommitId, Seq),
+    /// This node's file has a commit of the client with this name, which should be UTF-8.
+    Authored(CommitId, Bytes),
     /// This node's file is durable up to here.
     Durable(Seq),
     /// On the master: this transaction may be acknowledged to its client.

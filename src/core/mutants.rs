@@ -372,6 +372,7 @@ mutants! {
     LaggingMasterUnready: "a serving master is ready, however far its own disk lags", "design";
     WaitForCatchUpUntold: "the status says when commits wait for a node that catches up", "packmaster 0.8.0";
     ProxyStaysWithLaggard: "a proxy does not follow a slave that is not ready because of its lag", "packmaster 0.8.0";
+    ProxyReachIgnored: "no failure is survived while a proxy reaches only one node", "packmaster 0.9.0";
     BriefLagUnready: "a slave stays ready for some seconds after it has ceased to be current", "design";
     // Slow transfers.
     TransferCountsAsWait: "the time that data is on a proxy's link does not count against its node", "packmaster 0.8.0";

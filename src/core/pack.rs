@@ -60,8 +60,8 @@ pub(crate) use verify_blocks::{BlockVerdict, BlockVerifier, HashCheckPlan};
 
 use crate::shelf::damage::reconstruct;
 use crate::shelf::{
-    DamageReportingError, FileChainVerifier, IndexWriter, NewlySavedIndex, OpenedShelf, ShelfError,
-    ShelfLoader, VerifySummary, blocks_covering,
+    DamageReportingError, FileChainVerifier, IndexWriter, LocateJob, NewlySavedIndex, OpenedShelf,
+    ShelfError, ShelfLoader, VerifySummary, blocks_covering,
 };
 use crate::storage::{Disk, DiskError};
 use crate::types::{Chain, Generation, Oid, Seq, Tip};
@@ -92,6 +92,8 @@ pub enum Job {
     Check(blocks::CheckCopyJob),
     /// Reads bytes for another node.
     Read(blocks::ReadBlockJob),
+    /// Finds the records of objects for a tool.
+    Locate(Box<LocateJob>),
     /// Verifies a file that is in use.
     Verify {
         /// The file, and how far it is verified.
@@ -140,7 +142,7 @@ pub enum JobOutcome {
     Listed(BaseBlockHashes),
     /// The result of [`Job::Check`].
     Checked(blocks::CopyCheckResult),
-    /// The result of [`Job::Read`].
+    /// The result of [`Job::Read`] and [`Job::Locate`].
     Read(Bytes),
     /// The result of [`Job::Verify`].
     Verified(VerifySummary),
@@ -281,6 +283,10 @@ impl Job {
             Job::List(list) => list.step(disk),
             Job::Check(check) => check.step(disk),
             Job::Read(read) => read.step(disk),
+            Job::Locate(locate) => Ok(match locate.step()? {
+                Some(offsets) => JobStepResult::Done(JobOutcome::Read(offsets)),
+                None => JobStepResult::More { permille: 0 },
+            }),
             Job::Verify { verify, .. } => Ok(match verify.step(disk, STEP_BYTES)? {
                 Some(verified) => JobStepResult::Done(JobOutcome::Verified(verified)),
                 None => JobStepResult::More { permille: verify.permille() },

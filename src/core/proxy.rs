@@ -314,8 +314,8 @@ impl Proxy {
                 message: AdminRequest { verb: Some(Verb::NameClient(client)), .. },
                 ..
             } => {
-                let name = format!("{} at proxy {}", client.from, self.setup.name);
-                self.enrollment.sessions.set_client_name(ConnId(client.connection), Some(name));
+                let place = format!("at proxy {}", self.setup.name);
+                self.enrollment.sessions.name_client(&client, &place);
             }
             Input::Admin { request, message } => {
                 let reply = data_reply(message.id, &self.status());
@@ -386,9 +386,14 @@ impl Proxy {
         self.startup_queue.take_inputs().for_each(|input| self.on_client_input(input));
     }
 
+    /// What the next program must be told as the name of this client.
+    pub fn client_origin(&self, conn: ConnId) -> Option<String> {
+        self.enrollment.sessions.client_origin(conn)
+    }
+
     fn on_client_input(&mut self, input: Input) {
         if let Input::ClientClosed { conn } = input {
-            self.enrollment.sessions.set_client_name(conn, None);
+            self.enrollment.sessions.forget_client(conn);
         }
         let Some(input) = self.intercept_handover_input(input) else { return };
         let is_stray = self.nodes.reaches_only_other_cluster(self.now);

@@ -47,6 +47,7 @@ pub use offset_map::{MAP_SLOTS_MAX, OffsetMap, OffsetMapLayout, SlotValueGenerat
 pub(crate) use open::ShelfLoader;
 pub(crate) use open::blank_file_bytes;
 pub use open::empty_base;
+pub use scan::backward::{BackwardScan, NEAR_END_BYTES};
 pub use scan::moment::Moment;
 pub use scan::reader::Reader;
 pub(crate) use scan::reader::hash_file_prefix;
@@ -59,6 +60,7 @@ pub use scan::{
 };
 use serde::{Deserialize, Serialize};
 pub(crate) use store::TxOrderViolation;
+pub use store::locate::LocateJob;
 pub use store::prefetch::UncachedReadRequest;
 pub(crate) use store::prefetch::UncachedReadResult;
 pub use store::record_cache::RECORD_CACHE_BYTES;

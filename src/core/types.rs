@@ -142,6 +142,23 @@ impl CommitId {
         bytes[8..].copy_from_slice(&count.to_be_bytes());
         CommitId(bytes)
     }
+
+    /// The same id for a commit of `ctl undo`, which has the highest bit of its number set.
+    pub fn as_undo(mut self) -> CommitId {
+        self.0[8] |= 0x80;
+        self
+    }
+
+    /// Whether `ctl undo` has made this commit.
+    pub fn is_undo(self) -> bool {
+        self == self.as_undo()
+    }
+
+    /// The number that the process `boot` has given this commit; None if it is another process's.
+    pub(crate) fn count_of(self, boot: BootId) -> Option<u64> {
+        let id = u128::from_be_bytes(self.0);
+        ((id >> 64) as u64 == boot.0).then_some(id as u64 & (u64::MAX >> 1))
+    }
 }
 
 impl fmt::Display for CommitId {

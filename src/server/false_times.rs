@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use packmaster_core::admin::exact_rfc3339;
 use packmaster_core::clock::{CLOCK_SKEW_US_MAX, is_time_marked_wrong};
-use packmaster_core::shelf::{Moment, Scan, ScanItem, ScanStepResult};
+use packmaster_core::shelf::{Moment, Scan, ScanItem, ScanStepResult, TxMeta};
 use packmaster_core::storage::DiskFile;
 use packmaster_core::types::Oid;
 
@@ -151,7 +151,18 @@ fn find_untrusted_times(
     let ahead_us = ahead_us.filter(|ahead_us| *ahead_us > FUTURE_US);
     let mut judge =
         TimeChecker { requested_time_us, end_in_future_by_us: ahead_us, ..TimeChecker::default() };
-    let mut scan = Scan::up_to(file.clone(), len).skipping_base().believing();
+    // Before a pause that ends by the requested time, only a jump into the future matters.
+    let mut next_us = u64::MAX;
+    let is_before_pause = |meta: &TxMeta| {
+        let next_us = std::mem::replace(&mut next_us, meta.time_us);
+        ahead_us.is_none()
+            && next_us <= requested_time_us
+            && next_us.saturating_sub(meta.time_us) > 1
+    };
+    let mut scan = Scan::of_recent(file, len, is_before_pause).believing();
+    if let Some((_, tip)) = scan.sealed() {
+        judge.previous_transaction = TxTime { seq: tip.seq.0, time_us: scan.time_us() };
+    }
     while !judge.is_done {
         let step = scan.step(SCAN_STEP_BYTES, &mut |found| match found {
             ScanItem::Seal { meta, .. } => {
@@ -173,7 +184,7 @@ fn find_untrusted_times(
 #[cfg(test)]
 mod tests {
     use packmaster_core::shelf::testing::{get, put, record};
-    use packmaster_core::shelf::{Shelf, TransactionKind, TxMeta, build};
+    use packmaster_core::shelf::{Shelf, TransactionKind, build};
     use packmaster_core::storage::Disk;
     use packmaster_core::storage::mem::MemDisk;
     use packmaster_core::types::{CommitId, Epoch, Seq};

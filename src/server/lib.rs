@@ -15,6 +15,7 @@ pub mod false_times;
 pub mod net;
 pub mod node;
 pub mod own_command;
+pub mod past_objects;
 pub mod pickle;
 pub mod procfs;
 pub mod proxy;

@@ -11,6 +11,7 @@ pub(crate) mod commit_frames;
 pub(crate) mod connection;
 pub mod frame;
 pub(crate) mod handshakes;
+pub(crate) mod loopback_user;
 pub(crate) mod route;
 pub(crate) mod sockets;
 pub(crate) mod strangers;

@@ -97,6 +97,14 @@ pub fn open_file_links(pid: Pid) -> impl Iterator<Item = PathBuf> {
     entries(format!("/proc/{pid}/fd").into())
 }
 
+/// The inodes of a process's sockets, from its highest descriptor down.
+pub(crate) fn socket_inodes(pid: Pid) -> impl Iterator<Item = u32> {
+    Vec::from_iter(open_file_links(pid)).into_iter().rev().filter_map(|link| {
+        let target = fs::read_link(link).ok()?;
+        target.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?.parse().ok()
+    })
+}
+
 /// The text of proc_pid_status(5).
 pub fn status(pid: Pid) -> Option<String> {
     read_text(&format!("/proc/{pid}/status"))

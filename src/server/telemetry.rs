@@ -7,6 +7,7 @@
 //! Nothing here decides anything for the cluster.
 
 pub mod access;
+pub mod authors;
 pub mod http;
 pub mod log;
 pub mod metrics;
@@ -15,6 +16,7 @@ pub(crate) mod observer;
 pub(crate) mod otlp;
 mod page;
 pub(crate) mod retry_after;
+mod slow_commits;
 #[cfg(test)]
 pub(crate) mod testing;
 mod timeline;

@@ -24,6 +24,7 @@ class Tests(unittest.TestCase):
             "timeout": ["5", "/run/durus.sock", self.address, True],
             "retry_for": ["30", None],
             "read_ahead": ["4MiB", None, True],
+            "label": [b"worker", 7],
             "host": [127, b"db1"],
             "port": [True, 2972.0, "durus"],
         }
@@ -35,6 +36,10 @@ class Tests(unittest.TestCase):
         for name in ["address", "addresses"]:
             for value in [2972, b"db1:2972"]:
                 self.assertRaisesRegex(TypeError, f"^{name} must", ClientStorage, **{name: value})
+
+    def test_a_label_that_a_node_would_change_is_refused(self):
+        for label in ["a\nb", 'a"b', "ä" * 33, "\udc80"]:
+            self.assertRaisesRegex(ValueError, "^label is", ClientStorage, [self.address], label=label)
 
     def test_transact_names_a_wrong_type(self):
         connection = Connection(MemoryStorage())

@@ -291,6 +291,7 @@ impl Node {
         let append = pb::Append {
             number: 0,
             piece,
+            authors: vec!["a client".into(); 2],
             epoch: if odd & 16 == 0 { context.epoch } else { script.number() },
             boot: if odd & 32 == 0 { context.boot } else { script.number() },
             generation: context.generation,

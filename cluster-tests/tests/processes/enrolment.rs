@@ -7,6 +7,7 @@ mod console;
 mod displaced;
 mod expiry;
 mod hosts;
+mod incident;
 mod lost_directory;
 mod memory;
 mod mishaps;

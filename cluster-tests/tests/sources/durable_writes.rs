@@ -26,7 +26,7 @@ const FORBIDDEN: [&str; 16] = [
 ];
 
 /// The modules that may use them, with the modules below them.
-const EXEMPT: [&str; 18] = [
+const EXEMPT: [&str; 19] = [
     // They are the durable ways.
     "server/disk/durable",
     "server/disk/posix",
@@ -47,6 +47,7 @@ const EXEMPT: [&str; 18] = [
     "server/node/admin/restore",
     "server/node/recording",
     "server/security/playground",
+    "server/telemetry/authors",
     "server/telemetry/log",
 ];
 

@@ -17,6 +17,15 @@ from typing import Any, TypeVar, cast
 from durus.storage_server import SocketAddress
 
 _Init = TypeVar("_Init", bound=Callable[..., None])
+_LABEL_BYTES_MAX = 64
+
+
+def encoded_label(label: str | None) -> bytes:
+    """Refuses a label that a node would shorten or change, since `ctl undo --client` would then miss it."""
+    text = label or ""
+    if not text.isprintable() or '"' in text or len(text.encode()) > _LABEL_BYTES_MAX:
+        raise ValueError(f'label is {label!r}: give at most {_LABEL_BYTES_MAX} bytes of printable text without "')
+    return text.encode()
 
 
 def is_address(value: object) -> bool:
@@ -50,6 +59,7 @@ _EXPECTED: dict[str, tuple[str, Callable[[object], bool]]] = {
     "host": ("a name or an IP address", lambda value: value is None or isinstance(value, (str, IPv4Address, IPv6Address))),
     "port": ("a port number", lambda value: value is None or is_port(value)),
     "read_ahead": ("a number of bytes", lambda value: value is False or _is_number(value)),
+    "label": ("a string, or None", lambda value: value is None or isinstance(value, str)),
 }
 #: The arguments that may be given by position, each with the argument that the class of Durus has in its place.
 _PLACES = [("addresses", None), ("tls", "port"), ("timeout", "address"), ("retry_for", None)]

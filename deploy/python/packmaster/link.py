@@ -50,6 +50,8 @@ _POSITION = b"P"
 _POSITION_BYTES = 32
 # A bulk load of this oid and a position asks which oids may name other objects now than at that position.
 _REASSIGNED_MARKER = b"\x7f\xff\xff\xfa\0\0\0\0"
+# A bulk load of this oid and a text, filled up with zeros, gives the client that label.
+_LABEL_MARKER = b"\x7f\xff\xff\xf9\0\0\0\0"
 
 
 def _thread_marker_load(thread: int) -> bytes:
@@ -198,6 +200,9 @@ class Link:
             return OidSet(record[1:])
         except FormatError as error:
             raise LinkError(str(error)) from error
+
+    def set_label(self, label: bytes) -> None:
+        self.bulk_load([_LABEL_MARKER, *split_oids(label + bytes(-len(label) % 8))])
 
     def new_oid(self, instance: PersistentObject | None) -> bytes:
         if self.owner_pid != getpid():

@@ -37,7 +37,7 @@ from durus.storage import Storage
 from durus.utils import int4_to_str, int8_to_str
 
 from .addresses import Address, Addresses, Endpoint, endpoints
-from .arguments import checks_types, is_address, is_port
+from .arguments import checks_types, encoded_label, is_address, is_port
 from .connection_state import RETIRED_OID, RetiredObject, caller, invalidate, is_loading_retired, take_back
 from .kept_objects import KeptObjects
 from .link import Answer, Link, LinkError
@@ -95,6 +95,7 @@ class ClientStorage(Storage):
     timeout: seconds of silence after which a node counts as lost.
     retry_for: seconds after which no further round of attempts to connect begins.
     read_ahead: bytes of memory for records that are fetched before they are needed. 0 fetches none.
+    label: a name for this client in `ctl top`, `ctl history --commits` and `ctl undo --client`.
     """
 
     @checks_types
@@ -109,6 +110,7 @@ class ClientStorage(Storage):
         host: str | None = None,
         port: int | None = None,
         read_ahead: int = 4 << 20,
+        label: str | None = None,
     ) -> None:
         if read_ahead < 0:
             raise ValueError(f"read_ahead is {read_ahead}: give a number of bytes, or 0 to turn it off")
@@ -120,6 +122,7 @@ class ClientStorage(Storage):
         self._addresses = endpoints(addresses, address, host, port)
         self._tls, self._timeout, self._retry_for = tls or None, timeout, retry_for
         self._read_ahead_bytes, self._credit = read_ahead, Credit()
+        self._label = encoded_label(label)
         self._closed = False
         self._loss = None  # Why the last link ended.
         self._outcome = Outcome.NOT_STORED  # Of the last commit, until the next one or the end of a transaction.
@@ -462,6 +465,8 @@ class ClientStorage(Storage):
     def _open_link(self, ahead: ReadAhead) -> Link:
         link = Link(self._addresses[0], self._tls, self._timeout, ahead)
         try:
+            if self._label:
+                link.set_label(self._label)
             self._kept.on_new_link(link)
         except BaseException:
             link.close()

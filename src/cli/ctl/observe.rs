@@ -1,5 +1,6 @@
 //! Commands that show what a cluster does.
 
+pub(super) mod authors;
 pub(super) mod generations;
 pub(super) mod history;
 pub(super) mod log;

@@ -19,7 +19,7 @@ pub enum AdminHandlerKind {
     RestorePlan,
     /// The shell's handler of invitations and certificates.
     Enrolment,
-    /// The shell's log and metrics.
+    /// The shell's log, metrics and authors of commits.
     Telemetry,
     /// The flight recorder in the run loop, which also has the configuration.
     Recorder,
@@ -52,7 +52,9 @@ pub fn handler_of(request: &AdminRequest) -> AdminHandlerKind {
         Verb::Salvage(_) => AdminHandlerKind::Salvage,
         Verb::PlanRestore(_) | Verb::Upload(_) => AdminHandlerKind::RestorePlan,
         Verb::Enrol(_) => AdminHandlerKind::Enrolment,
-        Verb::ReadLog(_) | Verb::SetLogLevel(_) | Verb::Metrics(_) => AdminHandlerKind::Telemetry,
+        Verb::ReadLog(_) | Verb::SetLogLevel(_) | Verb::Metrics(_) | Verb::ListAuthors(_) => {
+            AdminHandlerKind::Telemetry
+        }
         Verb::Record(_) | Verb::NodeConfig(_) => AdminHandlerKind::Recorder,
         Verb::Verify(_) => AdminHandlerKind::Scrub,
         Verb::Restore(restore) if restore.release => AdminHandlerKind::WayBack,
@@ -63,9 +65,11 @@ pub fn handler_of(request: &AdminRequest) -> AdminHandlerKind {
         | Verb::TakeBackArchive(_) => AdminHandlerKind::Archive,
         Verb::AcceptLoss(_) => AdminHandlerKind::MissingCommits,
         Verb::Top(top) => AdminHandlerKind::Top { for_ms: top.for_ms },
-        Verb::ListFiles(_) | Verb::ReadFile(_) | Verb::HashFile(_) | Verb::WaitFiles(_) => {
-            AdminHandlerKind::Copies
-        }
+        Verb::ListFiles(_)
+        | Verb::ReadFile(_)
+        | Verb::HashFile(_)
+        | Verb::WaitFiles(_)
+        | Verb::LocateObjects(_) => AdminHandlerKind::Copies,
         Verb::Status(_)
         | Verb::History(_)
         | Verb::ConfigShow(_)

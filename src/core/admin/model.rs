@@ -9,6 +9,7 @@ use super::status::durability::DurabilityStatus;
 use crate::next_step::NextStep;
 
 mod claims;
+mod commit_times;
 mod integrity;
 mod node;
 mod pack;
@@ -18,6 +19,7 @@ pub mod words;
 
 pub use claims::Certainty;
 pub(crate) use claims::{Claims, DataSafety, Exclusion, Grounds};
+pub use commit_times::{CommitTimes, SlowCommit};
 pub use integrity::DamageExaminationStatus;
 pub(crate) use integrity::{
     CorruptionStatus, MissingFilesStatus, ScrubStatus, UnrepairedBlocks, VerifiedPosition,

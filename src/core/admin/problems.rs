@@ -90,6 +90,7 @@ pub const PROBLEM_KINDS: &[ProblemKind] = &[
     problem_kind("certificate_expiring", Warning, certificates::find_expiring_certificates),
     problem_kind("proxy_certificate_expiring", Warning, certificates::find_expiring_proxy_certs),
     problem_kind("proxy_not_ready", Warning, proxies::find_proxies_not_ready),
+    problem_kind("proxy_reaches_one_node", Warning, proxies::find_proxies_with_sole_node),
     problem_kind("no_proxy_left", Warning, proxies::find_last_proxy_gone),
     problem_kind("proxy_of_other_cluster", Warning, proxies::find_proxies_of_other_cluster),
     problem_kind("connection_refused", Warning, peers::find_refused_connections),

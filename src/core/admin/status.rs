@@ -185,6 +185,7 @@ fn node_status(view: &ClusterView, member: &Member) -> NodeStatus {
         commit_latency_ms: latency.map(|(latency, _)| latency.mean_us as f64 / 1000.0),
         commit_latency_age_ms: latency
             .map(|(latency, heard)| latency.age_ms.saturating_add(heard.age_ms)),
+        commit_times: latency.map_or_default(|(latency, _)| latency.into()),
         disk: disk_status(beat),
         seen_ms_ago: view.heard.get(&id).map(|heard| heard.age_ms),
         version: beat.report().version.clone(),

@@ -71,6 +71,8 @@ kinds! {
     /// A restore has taken effect: the database has the earlier state again.
     Restore = "restore",
     RestoreCancelled = "restore cancelled",
+    /// `ctl undo` has taken transactions back. It is stored as a `Hook` (`listings::history::UNDO_NOTE`).
+    Undo = "undo",
     /// Another node writes the archive.
     Archiver = "archiver",
     Setting = "setting",

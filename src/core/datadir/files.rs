@@ -67,6 +67,8 @@ const FILES: &[(&str, InCopy, InRescue)] = &[
     (lost_end::ACCEPT_AT_START, Dropped, Stays),
     ("archive-state", Dropped, Stays),
     ("archive-taken-over", Dropped, Stays),
+    ("authors", Kept, Stays),
+    ("authors.old", Kept, Stays),
     ("last-run", Dropped, Stays),
     ("last-backup", Dropped, Stays),
     ("refused-backup", Dropped, Stays),

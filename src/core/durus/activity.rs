@@ -8,7 +8,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 
-use packmaster_proto::proxy::{Counted, Durations, HotObject};
+use packmaster_proto::proxy::{Counted, CountedClient, HotObject};
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
@@ -21,10 +21,10 @@ use crate::types::{ConnId, Now, Oid};
 const TALLIED_OBJECTS_MAX: usize = 4096;
 /// Greatest number of clients in one count. Clients come and go, so `clients_max` does not limit them.
 const COUNTED_CLIENTS_MAX: usize = 8192;
+/// A proxy lists this many clients in each ping.
+const REPORTED_CLIENTS_MAX: usize = 100;
 /// Greatest number of objects that one command adds to a tally.
 const COUNTED_OIDS_MAX: usize = 256;
-/// The latency is the mean over this time.
-const LATENCY_WINDOW_MS: u64 = 1000;
 /// Outcomes are counted in periods of this length.
 const OUTCOMES_PERIOD_US: u64 = 5_000_000;
 
@@ -69,6 +69,8 @@ pub struct ClientCounts {
     pub conflicts: u64,
     pub loads: u64,
     pub written_bytes: u64,
+    /// Where the client comes from. It is set when the client leaves, or the count ends.
+    pub from: Option<String>,
     /// The objects in the client's cache that were last reported to it as invalid.
     last_invalidated_oids: Vec<Oid>,
     /// The master has refused the client's commit. The next invalidations show which objects caused that.
@@ -92,6 +94,12 @@ impl ActivityCounters {
         let fits = self.counts_by_client.len() < COUNTED_CLIENTS_MAX
             || self.counts_by_client.contains_key(&conn);
         self.counts_by_client.entry(if fits { conn } else { ConnId(0) }).or_default()
+    }
+
+    pub(super) fn on_client_left(&mut self, conn: ConnId, from: String) {
+        if let Some(client) = self.counts_by_client.get_mut(&conn) {
+            client.from = Some(from);
+        }
     }
 
     /// Counts a load. `is_invalid` says whether an object has changed since the client's transaction began: a conflict.
@@ -146,48 +154,6 @@ impl ActivityCounters {
     }
 }
 
-/// The sum of the latencies of the commits in one time window.
-#[derive(Clone, Copy, Default, Serialize, Deserialize)]
-struct LatencyWindow {
-    first_commit_time: Now,
-    last_commit_time: Now,
-    sum_us: u64,
-    commit_count: u64,
-}
-
-#[derive(Default, Serialize, Deserialize)]
-pub(super) struct RecentCommitLatency {
-    current_window: LatencyWindow,
-    previous_window: LatencyWindow,
-}
-
-impl RecentCommitLatency {
-    pub(super) fn add(&mut self, arrived: Now, now: Now) {
-        self.add_many(1, now.mono_us.saturating_sub(arrived.mono_us), now);
-    }
-
-    fn add_many(&mut self, commits: u32, sum_us: u64, now: Now) {
-        let window = &mut self.current_window;
-        if window.commit_count == 0 || now.since_ms(window.first_commit_time) >= LATENCY_WINDOW_MS {
-            self.previous_window = *window;
-            *window = LatencyWindow { first_commit_time: now, ..LatencyWindow::default() };
-        }
-        window.last_commit_time = now;
-        window.sum_us = window.sum_us.saturating_add(sum_us);
-        window.commit_count = window.commit_count.saturating_add(commits.into());
-    }
-
-    /// The mean latency and the time of its last commit: of the last complete window if recent, else of the present
-    /// one.
-    fn mean_us(&self, now: Now) -> Option<(u64, Now)> {
-        let previous = self.previous_window;
-        let age_ms = now.since_ms(previous.last_commit_time);
-        let is_recent = previous.commit_count > 0 && age_ms < LATENCY_WINDOW_MS;
-        let window = if is_recent { previous } else { self.current_window };
-        Some((window.sum_us.checked_div(window.commit_count)?, window.last_commit_time))
-    }
-}
-
 /// How the transactions of one period have ended.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub(super) struct PeriodOutcomeCounts {
@@ -226,6 +192,7 @@ impl Sessions {
     /// On a proxy: what was counted since the last call. Ends the count if it is not wanted any more.
     pub fn take_activity_report(&mut self, is_wanted: bool) -> Option<Counted> {
         self.activity_counters.take_if(|_| !is_wanted);
+        self.add_idle_clients_and_names();
         let ActivityCounters {
             counts_by_client,
             conflicts,
@@ -242,17 +209,41 @@ impl Sessions {
                 tallies.each_ref().map(|tally| short(tally.count_of(oid)));
             HotObject { oid: oid.0, commits, conflicts, loads }
         });
-        let mut sum = |of: fn(&mut ClientCounts) -> &mut u64| {
-            counts_by_client.values_mut().map(of).map(take).sum()
+        let take_counts = |(conn, client): (&ConnId, &mut ClientCounts)| CountedClient {
+            connection: conn.0,
+            from: client.from.clone().unwrap_or_default(),
+            commits: short(take(&mut client.commits)),
+            conflicts: short(take(&mut client.conflicts)),
+            loads: short(take(&mut client.loads)),
+            written_bytes: take(&mut client.written_bytes),
         };
-        Some(Counted {
-            commits: short(sum(|client| &mut client.commits)),
-            conflicts: short(sum(|client| &mut client.conflicts)),
-            loads: short(sum(|client| &mut client.loads)),
-            written_bytes: sum(|client| &mut client.written_bytes),
+        let mut clients = Vec::from_iter(counts_by_client.iter_mut().map(take_counts));
+        counts_by_client.retain(|conn, _| self.sessions.contains_key(conn));
+        let sum =
+            |of: fn(&CountedClient) -> u32| short(clients.iter().map(of).map(u64::from).sum());
+        let sums = Counted {
+            commits: sum(|client| client.commits),
+            conflicts: sum(|client| client.conflicts),
+            loads: sum(|client| client.loads),
+            written_bytes: clients.iter().map(|client| client.written_bytes).sum(),
             objects: objects.collect(),
             memory_waits: memory_waits.take_memory_waits(),
-        })
+            clients: Vec::new(),
+        };
+        clients.sort_by_key(|it| {
+            Reverse([it.commits, it.conflicts, it.loads].map(u64::from).iter().sum::<u64>())
+        });
+        clients.truncate(REPORTED_CLIENTS_MAX);
+        Some(Counted { clients, ..sums })
+    }
+
+    fn add_idle_clients_and_names(&mut self) {
+        let Some(mut activity) = self.activity_counters.take() else { return };
+        self.sessions.keys().for_each(|conn| _ = activity.client_counts_mut(*conn));
+        for (conn, client) in &mut activity.counts_by_client {
+            client.from = self.client_origin(*conn).or(client.from.take());
+        }
+        self.activity_counters = Some(activity);
     }
 
     pub(super) fn count_memory_waits(&mut self, now: Now) {
@@ -274,23 +265,10 @@ impl Sessions {
         activity.loads_by_oid.add_counts(by(|object| object.loads));
     }
 
-    /// On a node: includes the commits of a proxy's clients in the latency.
-    pub fn add_proxy_commit_latencies(&mut self, commits: &[Durations], now: Now) {
-        for group in commits.iter().filter(|group| group.count > 0) {
-            self.commit_latency.add_many(group.count, group.sum_us, now);
-        }
-    }
-
     /// Stops counting and returns the result, which also lists idle clients.
     pub fn stop_counting_activity(&mut self) -> ActivityCounters {
-        let mut activity = *self.activity_counters.take().unwrap_or_default();
-        self.sessions.keys().for_each(|conn| _ = activity.client_counts_mut(*conn));
-        activity
-    }
-
-    /// The mean latency of the newest commits in microseconds, and the time of the last of them.
-    pub fn mean_commit_latency(&self, now: Now) -> Option<(u64, Now)> {
-        self.commit_latency.mean_us(now)
+        self.add_idle_clients_and_names();
+        *self.activity_counters.take().unwrap_or_default()
     }
 }
 
@@ -328,16 +306,5 @@ mod tests {
         assert_eq!([A, B].map(|conn| counted.counts_by_client[&conn].conflicts), [2, 1]);
         let at = |mono_us| node.sessions.recent_outcomes(Now { mono_us, wall_us: 0 });
         assert_eq!([0, u64::MAX].map(at), [(0, 3), (0, 0)]);
-    }
-
-    #[test]
-    fn the_latency_is_the_mean_of_the_newest_second() {
-        let at = |ms: u64| Now { mono_us: 1000 * ms, wall_us: 0 };
-        let mut latency = RecentCommitLatency::default();
-        assert!(latency.mean_us(at(0)).is_none());
-        for (arrived, answered) in [(0, 2), (900, 904), (1100, 1150)] {
-            latency.add(at(arrived), at(answered));
-        }
-        assert_eq!([1200, 9000].map(|now| latency.mean_us(at(now)).unwrap().0), [3000, 50_000]);
     }
 }

@@ -61,17 +61,18 @@ use self::session::Session;
 use self::stage::Waiters;
 use self::sync_rounds::{CommittedSeqWaiter, SyncRounds};
 use self::wait_state::{CommitInFlight, WaitState};
-use super::activity::{ActivityCounters, RecentCommitLatency, RecentOutcomeCounts};
+use super::activity::{ActivityCounters, RecentOutcomeCounts};
 use super::caches::generation_counts::GenerationCounts;
 use super::caches::invalidations::ChangeLog;
 use super::caches::positions::TxStamp;
+use super::commit_times::CommitTimes;
 use super::limits::{Limits, ListenerPolicy};
+use super::names::NamedClient;
 use super::progress::TransferProgress;
 use super::reads::snapshots::SnapshotLosses;
 use super::requests::RequestToMaster;
 use super::turns::delayed_syncs::DelayedSync;
 use super::turns::{LastCollision, TurnEvent, TurnOwners};
-use super::waits::ClientName;
 use crate::types::{BootId, CommitId, ConnId, Generation, Now, Oid, Seq};
 
 /// All client connections of one node.
@@ -80,12 +81,12 @@ pub struct Sessions {
     pub(super) limits: Limits,
     pub(super) invalidations_per_share: usize,
     pub(super) large_commit_threshold_bytes: u64,
-    boot: BootId,
+    pub(super) boot: BootId,
     pub(super) transfer_progress: TransferProgress,
     pub(super) sessions: BTreeMap<ConnId, Session>,
     pub(super) waiters: Waiters,
     pub(super) turn_owners: TurnOwners,
-    pub(super) client_names: BTreeMap<ConnId, ClientName>,
+    pub(super) clients: BTreeMap<ConnId, NamedClient>,
     pub(super) last_collision: LastCollision,
     /// The master has changed since the last tick, and knows no turns.
     pub(super) must_request_turns_again: bool,
@@ -112,7 +113,7 @@ pub struct Sessions {
     total_memory_bytes: u64,
     /// Statistics of client activity, collected only while an administrator asks for them.
     pub(super) activity_counters: Option<Box<ActivityCounters>>,
-    pub(super) commit_latency: RecentCommitLatency,
+    pub(super) commit_times: CommitTimes,
     pub(super) outcomes: RecentOutcomeCounts,
 }
 
@@ -127,23 +128,6 @@ pub(super) fn open_session_mut(
 impl Sessions {
     pub fn with_invalidations_per_share(self, invalidations_per_share: usize) -> Sessions {
         Sessions { invalidations_per_share, ..self }
-    }
-
-    /// Keeps the names of the clients that have connected before these sessions began.
-    pub fn with_client_names_of(self, earlier: &Sessions) -> Sessions {
-        Sessions { client_names: earlier.client_names.clone(), ..self }
-    }
-
-    /// Sets or removes the name under which the status and `ctl top` show a client that waits, or is waited for.
-    pub fn set_client_name(&mut self, conn: ConnId, name: Option<String>) {
-        match name {
-            Some(name) => self.client_names.insert(conn, name.into()),
-            None => self.client_names.remove(&conn),
-        };
-    }
-
-    pub(super) fn client_name(&self, conn: ConnId) -> ClientName {
-        self.client_names.get(&conn).cloned().unwrap_or_default()
     }
 
     /// Sets from which size on a commit counts as large (`turns::delayed_syncs`).
@@ -247,8 +231,10 @@ impl Sessions {
         }
     }
 
-    pub(super) fn commit_id_of_request(&self, id: u64) -> CommitId {
-        CommitId::new(self.boot, id)
+    pub(super) fn commit_id_of_request(&self, conn: ConnId, id: u64) -> CommitId {
+        let commit_id = CommitId::new(self.boot, id);
+        let is_undo = self.clients.get(&conn).is_some_and(|client| client.is_undo);
+        if is_undo { commit_id.as_undo() } else { commit_id }
     }
 
     /// Unused oids by session, without sessions that have none.
@@ -481,6 +467,7 @@ impl Sessions {
         self.total_memory_bytes -= session.counted_memory_bytes;
         assert!(session.is_closed, "session {conn} is open");
         self.release_room(conn, out);
+        self.forget_client(conn);
         if session.may_hold_oids_on_master {
             self.notify_master(RequestToMaster::FreeSession { session: conn.0 }, out);
         }

@@ -149,6 +149,8 @@ impl Proxy {
             let ProxyRegistration { sessions, loads, .. } = &mut self.enrollment;
             ping.follows = true;
             ping.oversized_commit = sessions.take_oversized_commit().map(Box::new);
+            ping.slow_commit = sessions.take_slow_commit();
+            ping.reached = self.nodes.reached_names(self.now);
             ping.takes_busy = true;
             ping.clients = sessions.len() as u64;
             ping.oldest_seq = sessions.oldest_readable_seq(self.now).0;
@@ -385,7 +387,9 @@ impl Proxy {
         slog::warn!(self.setup.log, "disconnecting all clients"; "why" => %CloseReason::ProxyForgotten,
             "clients" => self.enrollment.sessions.len());
         self.end_all_sessions(&CloseReason::ProxyForgotten);
-        self.enrollment = ProxyRegistration::new(self.enrollment.next_proxy_id(), &self.setup);
+        let mut next = ProxyRegistration::new(self.enrollment.next_proxy_id(), &self.setup);
+        next.sessions = next.sessions.with_client_names_of(&self.enrollment.sessions);
+        self.enrollment = next;
         self.set_memory_limit(self.memory_limit.clone());
         if let Some(max_ms) = self.snapshot_age_limit_ms {
             self.allow_snapshot_reads(max_ms);

@@ -319,6 +319,12 @@ impl NodeSelector {
         self.known_nodes.iter().filter(move |node| self.suitability(node, now) < limit)
     }
 
+    /// The names of the nodes that answer, and that this proxy could follow.
+    pub fn reached_names(&self, now: Now) -> Vec<String> {
+        let nodes = self.better_than(NodeSuitability::Silent, now);
+        nodes.map(|node| node.last_pong.name.clone()).collect()
+    }
+
     pub fn open_links(&self) -> Vec<LinkId> {
         self.known_nodes.iter().flat_map(|node| &node.link).map(|link| link.id).collect()
     }

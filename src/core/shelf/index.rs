@@ -16,6 +16,7 @@ pub(super) mod oid_map;
 pub(super) mod saved_places;
 pub(super) mod undo;
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -84,8 +85,10 @@ impl ObjectIndex {
     /// Prepares for the index being saved up to `end`. Returns false if the undo log does not reach back to `end`, so
     /// that the objects stored since then are unknown.
     pub fn prepare_for_save(&mut self, end: u64) -> bool {
-        self.oids_newer_than_save =
-            self.undo_log.can_undo_to(end).then(|| self.undo_log.oids_stored_since(end).collect());
+        self.oids_newer_than_save = self
+            .undo_log
+            .can_undo_to(end)
+            .then(|| self.undo_log.replaced_since(end).map(|(oid, _)| oid.0).collect());
         self.oids_newer_than_save.is_some()
     }
 
@@ -225,6 +228,17 @@ impl ObjectIndex {
     /// The offset of an object, if that is in memory. Otherwise it is in `saved_with`, or else in the base.
     pub fn offset_in_memory(&self, oid: Oid) -> Option<u64> {
         self.entries.get(oid).map(entry_offset)
+    }
+
+    /// Like `offset_in_memory`, in the state that ends at `end`. None if the undo log does not reach back to it.
+    pub fn offsets_in_memory_at(&self, end: u64, oids: &[Oid]) -> Option<Vec<Option<u64>>> {
+        let replaced = self.can_undo_to(end).then(|| self.undo_log.replaced_since(end))?;
+        let mut offsets =
+            BTreeMap::from_iter(oids.iter().map(|oid| (*oid, self.entries.get(*oid))));
+        for (oid, before) in replaced {
+            offsets.entry(oid).and_modify(|entry| *entry = before);
+        }
+        Some(oids.iter().map(|oid| offsets[oid].map(entry_offset)).collect())
     }
 
     /// The saved offsets, if they have this object.

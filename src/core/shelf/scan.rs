@@ -21,6 +21,7 @@ use crate::milestones::{self, WholeFilePassKind};
 use crate::storage::{BlockSums, DiskError, DiskFile};
 use crate::types::{Chain, Oid, Seq, Tip};
 
+pub(super) mod backward;
 mod base;
 mod end;
 pub(super) mod moment;

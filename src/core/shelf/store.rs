@@ -33,6 +33,7 @@ use crate::storage::DiskFile;
 use crate::types::{Chain, Epoch, Generation, Oid, Seq, Tip};
 
 mod load;
+pub(super) mod locate;
 pub(super) mod prefetch;
 pub(super) mod record_cache;
 mod saved;

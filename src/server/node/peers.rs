@@ -13,6 +13,5 @@ pub(crate) mod host_socket;
 pub(crate) mod join;
 pub(crate) mod links;
 pub(crate) mod listener;
-mod loopback_user;
 mod relay;
 pub(crate) mod tokens;

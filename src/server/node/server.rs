@@ -152,6 +152,7 @@ pub fn serve<M: Machine>(
     if exit.has_failed() {
         error!(log, "node has failed and stops"; "why" => &exit.reason)
     } else {
+        observer.finish();
         info!(log, "node stops"; "why" => &exit.reason)
     }
     if exit.again {
@@ -319,10 +320,8 @@ impl NodeActionDispatcher {
             runtime: runtime.handle().clone(),
         };
         let peer_links = Links::new(wiring);
-        let names = gateway.client_names();
         let client_limits = &config.limits.clients;
-        let port =
-            SharedClientState::new(client_limits, names, limits, admission, &to_core, stop, &log);
+        let port = SharedClientState::new(client_limits, limits, admission, &to_core, stop, &log);
         gateway.set_durus_client_state(port.clone());
         for (bound, rules) in durus {
             let stop = stop.clone();

@@ -272,7 +272,7 @@ impl HandoverSender {
             match port.clients.socket(conn) {
                 Some((stream, listener)) => {
                     streams.push(stream);
-                    let from = port.names.of(conn).unwrap_or_default();
+                    let from = proxy.client_origin(conn).unwrap_or_default();
                     clients.push((conn, listener.to_string(), from));
                 }
                 None => closed_conns.push(conn),

@@ -398,10 +398,9 @@ impl ProxyResources {
         let limits = LimitHitCounters::new(&config.limits, log.clone());
         let admission = Arc::new(IpAllowlistFilter::new(&config.allow, log.clone()));
         let gateway = AdminGateway::new(to_core.clone());
-        let names = gateway.client_names();
         let quotas = &config.limits.clients;
         let stop = &self.stop_signal;
-        let port = SharedClientState::new(quotas, names, limits, admission, &to_core, stop, &log);
+        let port = SharedClientState::new(quotas, limits, admission, &to_core, stop, &log);
         port.accepted.store(inherited.accepted_connection_count, Ordering::Relaxed);
         for conn in inherited.just_closed_connections {
             to_core.put(Input::ClientClosed { conn });

@@ -32,6 +32,7 @@ fn required_role(verb: &Verb) -> (Role, &'static str) {
         Verb::PlanRestore(PlanRestore { state: Some(State::CommitsSinceWallUs(_)), .. }) => {
             (Role::Operator, "history --commits")
         }
+        Verb::ListAuthors(_) => (Role::Operator, "history --commits"),
         Verb::Restore(_) | Verb::PlanRestore(_) | Verb::Upload(_) => (Role::Admin, "restore"),
         Verb::ArchiveTurn(_) => (Role::Admin, "reporting on the archive"),
         Verb::NoteBackup(_) | Verb::NoteBackupAttempt(_) | Verb::NoteRefusedBackup(_) => {
@@ -54,7 +55,7 @@ fn required_role(verb: &Verb) -> (Role, &'static str) {
             (Role::Viewer, "authority")
         }
         Verb::Enrol(_) => (Role::Admin, "invite and authority"),
-        Verb::OpenSession(_) => (Role::Admin, "undo"),
+        Verb::OpenSession(_) | Verb::LocateObjects(_) => (Role::Admin, "undo"),
         Verb::ReplaceDisk(_) => (Role::Admin, "member replace"),
         Verb::NameClient(_) => (Role::Admin, "naming a client"),
         Verb::NoteHook(_) => (Role::Admin, "writing to the history"),

@@ -2,13 +2,14 @@
 
 use std::sync::{Arc, Mutex};
 
-use packmaster_core::admin::done_reply;
 use packmaster_core::admin::model::Status;
+use packmaster_core::admin::{data_reply, done_reply};
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminReply, AdminRequest};
 use slog::{Logger, info};
 use tokio::sync::oneshot;
 
+use super::authors::AuthorLog;
 use super::log::{Logging, SharedLogState, TelemetryError};
 use super::metrics::{self, EventMetrics, Exposition};
 use super::observer::{Observer, TelemetrySinks};
@@ -24,6 +25,7 @@ type ExtraMetrics = Box<dyn Fn(&mut Exposition) + Send + Sync>;
 pub(crate) struct NodeTelemetryState {
     pub(super) event_metrics: Arc<EventMetrics>,
     pub(super) status_samples: Mutex<Timeline>,
+    authors: Arc<AuthorLog>,
     log_state: Arc<SharedLogState>,
     log: Logger,
     add_extra_metrics: ExtraMetrics,
@@ -39,17 +41,26 @@ impl NodeTelemetryState {
         let control = logging.control.clone();
         let log = logging.log.clone();
         let node = &config.me().name;
-        let monitor = NodeTelemetryState::new(control.clone(), log.clone(), more);
+        let authors = AuthorLog::new(config.data.clone());
+        tokio::spawn(authors.clone().write_in_background());
+        let monitor = NodeTelemetryState::new(authors.clone(), control.clone(), log.clone(), more);
         metrics::install_fsync_observer();
         let metrics = monitor.event_metrics.clone();
         let dropped = &metrics.spans_dropped;
         let export =
             |otlp| Exporter::start(otlp, &config.cluster, node, dropped.clone(), log.clone());
         let traces = config.log.otlp.as_ref().map(export).transpose()?;
-        Ok((monitor, Observer::new(node, TelemetrySinks { metrics, log, control, traces })))
+        Ok((
+            monitor,
+            Observer::new(
+                node,
+                TelemetrySinks { metrics, log, control, traces, authors: Some(authors) },
+            ),
+        ))
     }
 
     pub(super) fn new(
+        authors: Arc<AuthorLog>,
         log_state: Arc<SharedLogState>,
         log: Logger,
         add_extra_metrics: ExtraMetrics,
@@ -57,6 +68,7 @@ impl NodeTelemetryState {
         Arc::new(NodeTelemetryState {
             event_metrics: Arc::default(),
             status_samples: Mutex::default(),
+            authors,
             log_state,
             log,
             add_extra_metrics,
@@ -72,13 +84,13 @@ impl NodeTelemetryState {
     ) {
         while tokio::time::timeout(SAMPLE_INTERVAL, &mut ends).await.is_err() {
             if let Ok(status) = http::request_status(&send).await {
-                let mut timeline = lock(&self.status_samples);
-                timeline.add_sample(wall_us(), &status, self.event_metrics.take_latency());
+                lock(&self.status_samples).add_sample(wall_us(), &status);
+                lock(&self.event_metrics.slow_commits).on_status(&status, &self.log);
             }
         }
     }
 
-    /// Answers requests for the log and the metrics, even if the core hangs. None for any other request.
+    /// Answers requests for the log, the metrics and authors, even if the core hangs. None for any other request.
     pub async fn answer<F: Future<Output = AdminReply>>(
         &self,
         request: &AdminRequest,
@@ -92,6 +104,11 @@ impl NodeTelemetryState {
                 info!(self.log, "a log level was requested"; "room" => room, "level" => &wanted.level,
                     "seconds" => wanted.for_seconds, "asked_by" => &request.asked_by);
                 Some(self.log_state.answer_set_log_level(id, wanted))
+            }
+            Verb::ListAuthors(wanted) => {
+                let (authors, ids) = (self.authors.clone(), wanted.commit_ids.clone());
+                let list = tokio::task::spawn_blocking(move || authors.list(ids.as_chunks().0));
+                Some(data_reply(id, &list.await.ok()?))
             }
             Verb::Metrics(_) => {
                 let text = self.render_metrics(http::request_status(send).await.ok().as_ref());

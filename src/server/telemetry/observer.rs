@@ -19,6 +19,7 @@ use prometheus_client::metrics::histogram::Histogram;
 pub(crate) use proxied::UnreportedProxyMetrics;
 use slog::{Level, Logger};
 
+use super::authors::AuthorLog;
 use super::log::SharedLogState;
 use super::metrics::EventMetrics;
 use super::otlp::Exporter;
@@ -39,6 +40,7 @@ pub(super) struct TelemetrySinks {
     pub log: Logger,
     pub control: Arc<SharedLogState>,
     pub traces: Option<Exporter>,
+    pub authors: Option<Arc<AuthorLog>>,
 }
 
 /// The default observer discards its results.
@@ -46,7 +48,8 @@ impl Default for Observer {
     fn default() -> Observer {
         let log = Logger::root(slog::Discard, slog::o!());
         let control = SharedLogState::new("", Level::Info);
-        let sinks = TelemetrySinks { metrics: Arc::default(), log, control, traces: None };
+        let sinks =
+            TelemetrySinks { metrics: Arc::default(), log, control, traces: None, authors: None };
         Observer::new("", sinks)
     }
 }
@@ -66,6 +69,11 @@ impl Observer {
 
     pub(crate) fn of_proxy(unreported: UnreportedProxyMetrics) -> Observer {
         Observer { unreported_proxy_metrics: Some(unreported), ..Observer::default() }
+    }
+
+    /// Writes what is still in memory, before a clean exit.
+    pub(crate) fn finish(&self) {
+        self.sinks.authors.iter().for_each(|log| log.write());
     }
 
     /// Records a step in which the core has handled an input of this kind, and the milestones of that step.
@@ -96,11 +104,12 @@ impl Observer {
             Milestone::Answered(DurusCommandKind::Commit(id, seq), since) => {
                 commits.on_answered(id, seq, (since, ended), sinks)
             }
-            Milestone::Proxied(measured) => {
-                proxied::add_to_metrics(&measured, commits.is_master, &sinks.metrics)
-            }
+            Milestone::Proxied(measured) => proxied::add_to_metrics(&measured, &sinks.metrics),
             Milestone::Arrived(id) => commits.on_arrived(id, began),
             Milestone::Appended(id, seq) => commits.on_appended(id, seq, ended, sinks),
+            Milestone::Authored(id, name) => {
+                sinks.authors.iter().for_each(|log| log.add(id, &name))
+            }
             Milestone::Durable(seq) => commits.on_durable(seq, began, sinks),
             Milestone::Acknowledged(seq) => commits.on_acknowledged(seq, began, sinks),
             Milestone::Conflict(id, why) => commits.on_conflict(id, why, sinks),

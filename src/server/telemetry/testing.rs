@@ -29,6 +29,7 @@ pub(crate) fn monitor() -> Arc<NodeTelemetryState> {
         process::add_denied_connections(&[("peer", 0)], out);
     };
     NodeTelemetryState::new(
+        super::authors::AuthorLog::new(Default::default()),
         SharedLogState::new("n2", slog::Level::Info),
         Lines::default().logger(),
         Box::new(more),

@@ -1,10 +1,10 @@
 //! Samples of the cluster's state over the last hour, as this process has seen it, for the status page.
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
 use packmaster_core::admin::model::words::NodeRole;
-use packmaster_core::admin::model::{Status, Verdict};
+use packmaster_core::admin::model::{CommitTimes, Status, Verdict};
 
 pub const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 pub const RETENTION_US: u64 = 3_600_000_000;
@@ -18,8 +18,8 @@ pub struct CommitLatencyTotals {
 
 impl CommitLatencyTotals {
     pub fn add(&mut self, more: CommitLatencyTotals) {
-        self.commit_count += more.commit_count;
-        self.sum_us += more.sum_us;
+        self.commit_count = self.commit_count.saturating_add(more.commit_count);
+        self.sum_us = self.sum_us.saturating_add(more.sum_us);
         self.slowest_us = self.slowest_us.max(more.slowest_us);
     }
 }
@@ -28,7 +28,7 @@ impl CommitLatencyTotals {
 pub struct Sample {
     pub wall_us: u64,
     pub verdict: Verdict,
-    /// Latency since the previous sample: on the master of all commits, on a slave of those of its clients and proxies.
+    /// Of the commits of all clients since the previous sample.
     pub latency: CommitLatencyTotals,
     pub max_lag_transactions: u64,
     /// Commits of the whole cluster since the sample before, and the time between the two; 0 for the first sample.
@@ -48,10 +48,13 @@ pub struct Timeline {
     samples: VecDeque<Sample>,
     /// The newest committed transaction and the epoch, at the last sample.
     last_seq_and_epoch: Option<(u64, u64)>,
+    /// The count and the sum of each node's commit times, at the last sample.
+    last_sums_by_node: HashMap<String, (u64, u64)>,
 }
 
 impl Timeline {
-    pub fn add_sample(&mut self, wall_us: u64, status: &Status, latency: CommitLatencyTotals) {
+    pub fn add_sample(&mut self, wall_us: u64, status: &Status) {
+        let latency = self.take_new_commits(status);
         // The clock may have been set back.
         while self.samples.pop_back_if(|sample| sample.wall_us >= wall_us).is_some() {}
         while self.samples.pop_front_if(|sample| sample.wall_us + RETENTION_US <= wall_us).is_some()
@@ -82,6 +85,24 @@ impl Timeline {
             commits,
             interval_us,
         });
+    }
+
+    fn take_new_commits(&mut self, status: &Status) -> CommitLatencyTotals {
+        let mut all = CommitLatencyTotals::default();
+        for node in status.nodes.iter().filter(|node| node.answering) {
+            let CommitTimes { count, sum_us, ref peaks, .. } = node.commit_times;
+            let Some(last) = self.last_sums_by_node.insert(node.name.clone(), (count, sum_us))
+            else {
+                continue;
+            };
+            let has_restarted = count < last.0 || sum_us < last.1;
+            let (last_count, last_sum_us) = if has_restarted { (0, 0) } else { last };
+            let (commit_count, sum_us) = (count - last_count, sum_us - last_sum_us);
+            let peak_us = peaks.iter().find(|(nth, _)| *nth > last_count).map_or(0, |(_, us)| *us);
+            let slowest_us = peak_us.max(sum_us.checked_div(commit_count).unwrap_or(0));
+            all.add(CommitLatencyTotals { commit_count, sum_us, slowest_us });
+        }
+        all
     }
 
     pub fn samples(&self) -> Vec<Sample> {

@@ -20,6 +20,8 @@ const LAG_US_MAX: u64 = 2_000_000;
 const PAUSE_US_MAX: u64 = 400_000;
 const CALM_PAUSE_US_MAX: u64 = 4_000_000;
 const RECHECK_US: u64 = 100_000;
+/// After this time, a proxy that reaches only one node denies the claim that a failure is survived.
+const SOLE_NODE_US: u64 = 20_000_000;
 
 pub(super) struct ClaimChecker {
     rng: Rng,
@@ -135,7 +137,10 @@ impl World {
             Unknown => true,
         };
         let survived = status.survives_failures as usize;
+        let is_proxy_at_risk = self.firewall_us() >= SOLE_NODE_US;
         let survival = match claims.survives_failure {
+            Proved if is_proxy_at_risk => false,
+            Disproved if is_proxy_at_risk => true,
             Proved => self.may_survive(survived) && survived >= surely_survived.max(1),
             Disproved => survived == 0 && surely_survived == 0,
             Unknown => surely_survived == 0,

@@ -33,6 +33,8 @@ pub(super) struct Proxies {
     /// The process of each proxy. `None` while the proxy is down.
     all: Vec<Option<ProxyProcess>>,
     wires: BTreeMap<LinkId, SimulatedProxyLink>,
+    /// The only node that the proxies can reach, and since when.
+    firewall: Option<(usize, u64)>,
     /// The counter from which links and processes get their numbers.
     made: u64,
     /// The ids for which a ProxyForgotten was proposed.
@@ -148,6 +150,7 @@ impl World {
             let answers = self.hosts[node].process.is_some() && !self.hosts[node].stalled;
             if !answers
                 || self.now < self.running(proxy).away_until
+                || self.proxies.firewall.is_some_and(|(admitted, _)| admitted != node)
                 || self.running(proxy).links.contains_key(&node)
             {
                 continue;
@@ -344,6 +347,21 @@ impl World {
         let Some(running) = &mut self.proxies.all[proxy] else { return };
         running.away_until = self.now + us;
         running.links.clone().into_values().for_each(|link| self.break_link(link, 3000));
+    }
+
+    pub(super) fn let_proxies_reach_only(&mut self, node: Option<usize>) {
+        self.proxies.firewall = node.map(|node| (node, self.now));
+        let links = self.proxies.all.iter().flatten().flat_map(|proxy| proxy.links.clone());
+        for (_, link) in
+            Vec::from_iter(links.filter(|(to, _)| node.is_some_and(|node| node != *to)))
+        {
+            self.break_link(link, 3000);
+        }
+    }
+
+    /// For how long a firewall has let the proxies reach only one node.
+    pub(super) fn firewall_us(&self) -> u64 {
+        self.proxies.firewall.map_or(0, |(_, since)| self.now - since)
     }
 
     /// Lets all proxies process what has arrived, so that none forwards an acknowledgement later.

@@ -34,7 +34,11 @@ pub(super) struct WaitChecker {
 
 /// The input by which a shell tells its core where a client comes from.
 pub(super) fn naming_input(conn: u64, client: usize) -> Input {
-    let verb = Some(Verb::NameClient(NameClient { connection: conn, from: client.to_string() }));
+    let verb = Some(Verb::NameClient(NameClient {
+        connection: conn,
+        from: client.to_string(),
+        is_undo: false,
+    }));
     Input::Admin { request: u64::MAX, message: AdminRequest { verb, ..AdminRequest::default() } }
 }
 

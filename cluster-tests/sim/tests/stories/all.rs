@@ -227,6 +227,7 @@ pub fn story_for(mutant: Mutant) -> Option<Story> {
         M::StoringNotReported | M::WaitMaxEndsTransfer => {
             transfers::a_client_waits_while_its_commit_reaches_the_slaves
         }
+        M::ProxyReachIgnored => idle::a_proxy_behind_a_firewall_survives_no_failure,
         M::ProxyStaysWithLaggard => lagging::a_proxy_does_not_return_to_a_node_that_lags,
         M::FetchTimesOutByClock => transfers::a_node_does_not_ask_again_for_what_is_arriving,
         M::HelloNotRepeated => transfers::a_slave_catches_up_as_soon_as_it_reaches_its_master,

@@ -41,6 +41,10 @@ fn add_rare_parts(beat: &mut Beat, rng: &mut Rng) {
     perhaps_more(&mut report.lacking, rng);
     perhaps_more(&mut report.outruns, rng);
     perhaps(&mut report.commit_latency, rng);
+    if let Some(latency) = &mut report.commit_latency {
+        perhaps_more(&mut latency.peaks, rng);
+        perhaps(&mut latency.slow_commit, rng);
+    }
     perhaps(&mut report.scrub, rng);
     perhaps(&mut report.promote, rng);
     perhaps(&mut report.certificate, rng);

@@ -52,3 +52,19 @@ scenario!(
         cluster.expect_branches(&["session handed over"]);
     }
 );
+
+scenario!(
+    /// `StatusIsTrue` judges the claim meanwhile.
+    #[seeds(2, may_miss = 0)]
+    fn a_proxy_behind_a_firewall_survives_no_failure(setup: &mut Setup) {
+        let cluster = setup.with_proxy().start_voters(3);
+        cluster.commit(1);
+        cluster.dismiss_clients();
+        for (only_node, has_problem) in [(Some(1), true), (None, false)] {
+            cluster.let_proxy_reach_only(only_node);
+            cluster.pass(seconds(30));
+            let problems = cluster.status_json(2)["problems"].to_string();
+            cluster.require(problems.contains("proxy_reaches_one_node") == has_problem, &problems);
+        }
+    }
+);

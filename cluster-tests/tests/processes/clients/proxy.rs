@@ -376,10 +376,13 @@ fn top_names_the_proxy_and_the_object_of_its_conflicts() {
     let top = cluster.ctl(&["top"]).json();
     busy.finish();
     let (node, hottest) = (&top["nodes"][0], &top["objects"][0]);
+    let rows = node["clients"].as_array().unwrap();
+    let writes = |row: &&serde_json::Value| row["counts"]["commits"] == node["total"]["commits"];
     assert!(
-        node["connected"] == 2 && node["clients"][0]["from"] == "proxy web1 (127.0.0.1)",
+        node["connected"] == 2 && rows.len() == 2 && rows.iter().filter(writes).count() == 1,
         "{top}"
     );
+    assert!(rows.iter().all(|row| row["proxy"] == "web1 (127.0.0.1)"), "{top}");
     assert!(
         hottest["oid"] == 7
             && hottest["counts"] == node["total"]

@@ -64,6 +64,50 @@ fn one_transaction_is_taken_back_through_any_node_and_later_ones_stay() {
 }
 
 #[test]
+fn an_object_that_has_its_bytes_back_is_no_conflict() {
+    let cluster = Builder::default().nodes(1).start();
+    commit(&cluster, "root['a'] = Dict(x=1, y=1)");
+    let mistakes = ["x", "y"].map(|key| commit(&cluster, &format!("root['a']['{key}'] = 0")));
+    refused(&cluster, &mistakes[0], &format!("was changed by seq {}", mistakes[1]));
+    mistakes.iter().rev().for_each(|seq| _ = cluster.ctl(&["undo", seq]).done());
+    assert_eq!(state(&cluster), "{'a': {'x': 1, 'y': 1}}");
+    cluster.finish();
+}
+
+#[test]
+fn a_range_leaves_out_what_a_restore_has_discarded() {
+    let cluster = Builder::default().nodes(1).start();
+    commit(&cluster, "root['a'], root['b'] = Dict(n=1), Dict(n=1)");
+    let kept = commit(&cluster, "root['a']['n'] = 2");
+    let discarded = commit(&cluster, "root['a']['n'] = 3");
+    cluster.ctl(&["restore", "--at-seq", &kept, "--yes"]).done();
+    let later = commit(&cluster, "root['b']['n'] = 2");
+    refused(&cluster, &discarded, "was discarded by a restore");
+    let done = cluster.ctl(&["undo", &format!("{kept}-{later}")]).done().json();
+    assert_eq!(done["seqs"].to_string(), format!("[{kept},{later}]"));
+    assert_eq!(state(&cluster), "{'a': {'n': 1}, 'b': {'n': 1}}");
+    cluster.finish();
+}
+
+#[test]
+fn a_range_that_has_split_and_merged_the_nodes_of_a_btree_is_taken_back() {
+    let cluster = Builder::default().nodes(1).start();
+    let tree = "from durus.btree import BNode4, BTree
+root['t'] = BTree(BNode4); root['t'].update({key: key for key in range(0, 200, 2)})";
+    let first = commit(&cluster, tree).parse::<u64>().unwrap() + 1;
+    let last = commit(
+        &cluster,
+        "for key in range(1, 100, 2): root['t'][key] = 0; c.commit()
+for key in range(70): del root['t'][key]; c.commit()",
+    );
+    commit(&cluster, "root['other'] = 1");
+    cluster.ctl(&["undo", &format!("{first}-{last}")]).done();
+    let check = "print(root['t'].keys() == list(range(0, 200, 2)), all(key in root['t'] for key in root['t']))";
+    assert_eq!(transact(&cluster, check).0, "True True");
+    cluster.finish();
+}
+
+#[test]
 fn after_a_pack_nothing_comes_back_that_refers_to_a_removed_object() {
     let cluster = Builder::default().nodes(1).start();
     commit(&cluster, "root['a'] = Dict(n=1); root['b'] = Dict(child=Dict())");

@@ -31,7 +31,8 @@ fn top_names_the_client_and_the_object_of_conflicts() {
     });
     busy.finish();
     assert_eq!(top["objects"][0]["class"], "shop.Stock", "{top:#}");
-    assert_eq!(top["nodes"][2]["clients"][0]["from"], from, "{top:#}");
+    let named = format!("{from}, process {} of user ", std::process::id());
+    assert!(top["nodes"][2]["clients"][0]["from"].as_str().unwrap().starts_with(&named), "{top:#}");
     assert_eq!(top["nodes"][1]["total"]["conflicts"], 0, "{top:#}");
     cluster.wait_for("the latency of n2 to be known on n1", |cluster| {
         let nodes = &cluster.ctl_on(0, &["status"]).json()["nodes"];

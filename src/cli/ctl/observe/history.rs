@@ -7,12 +7,14 @@ use packmaster_core::admin::listings::history::{Decision, History};
 use packmaster_core::admin::render::shell::printable;
 use packmaster_core::admin::{exact_rfc3339, render};
 use packmaster_core::control::AUTOMATIC;
+use packmaster_proto::admin::PlanRestore;
 use packmaster_proto::admin::plan_restore::State;
 use packmaster_server::config::OutputFormat;
 use packmaster_server::errln;
-use packmaster_server::node::admin::restore::plan::ListedCommit;
+use packmaster_server::node::admin::restore::commits::ListedCommit;
 use serde_json::json;
 
+use super::authors;
 use crate::client::{Client, Failure};
 use crate::ctl::CtlOutput;
 use crate::ctl::recover::restore::plan::preview_from_any_voter;
@@ -38,7 +40,7 @@ pub struct Args {
     /// Print a line for each decision, also new ones, until interrupted; as JSON, one object in each line
     #[arg(long)]
     follow: bool,
-    /// List the newest commits instead, with the numbers that undo and restore take
+    /// List the newest commits instead, with their clients and the numbers that undo and restore take
     #[arg(long, conflicts_with_all = ["explain", "follow"])]
     commits: bool,
 }
@@ -80,27 +82,33 @@ pub(in crate::ctl) fn run(
 }
 
 fn list_commits(client: &Client, since_us: u64) -> Result<CtlOutput, Failure> {
-    let commits = preview_from_any_voter(client, State::CommitsSinceWallUs(since_us))?
-        .discarded_commits
-        .unwrap_or_default();
+    let state = Some(State::CommitsSinceWallUs(since_us.saturating_sub(1)));
+    let request = PlanRestore { state, needs_no_count: true, ..PlanRestore::default() };
+    let commits = preview_from_any_voter(client, request)?.discarded_commits.unwrap_or_default();
     let left_out = commits.count - commits.listed.len() as u64;
-    let mut text = format!("{:>10}  {:27}  {:>7}  CLASSES", "SEQ", "TIME", "OBJECTS");
+    let ids = Vec::from_iter(commits.listed.iter().filter_map(|commit| commit.commit_id));
+    let authors = authors::of_commits(client, &ids)?;
+    let mut text = format!("{:>10}  {:27}  {:>7}  CLASSES, CLIENT", "SEQ", "TIME", "OBJECTS");
     let mut rows = Vec::new();
-    for ListedCommit { seq_and_time, object_count, classes, is_already_discarded } in commits.listed
-    {
+    for commit in commits.listed {
+        let ListedCommit { seq_and_time, object_count, classes, is_already_discarded, commit_id } =
+            commit;
         let seq = seq_and_time.seq;
         let time = exact_rfc3339(seq_and_time.time_us).unwrap_or_default();
+        let author = commit_id.and_then(|id| authors.get(&id)).map(|name| &**name);
         rows.push(json!({"seq": seq, "time": time, "objects": object_count, "classes": classes,
-            "given_up": is_already_discarded}));
+            "given_up": is_already_discarded, "client": author, "undo": commit_id.is_some_and(|id| id.is_undo())}));
         let classes = printable(&Vec::from_iter(classes).join(" "));
-        text += &format!("\n{seq:>10}  {time:27}  {object_count:>7}  {classes}");
+        let author = author.unwrap_or("client unknown");
+        text += &format!("\n{seq:>10}  {time:27}  {object_count:>7}  {classes}, {author}");
         if is_already_discarded {
             text += "  (discarded by a restore)";
         }
     }
     if left_out > 0 {
+        let more = if commits.is_count_cut_short { " or more" } else { "" };
         errln!(
-            "{left_out} older commits are not shown; `packmaster shelf log` lists all commits of a file"
+            "{left_out}{more} older commits are not shown; `packmaster shelf log` lists all commits of a file"
         );
     }
     if commits.is_incomplete {
@@ -108,7 +116,8 @@ fn list_commits(client: &Client, since_us: u64) -> Result<CtlOutput, Failure> {
             "there may be more commits since that time: the nodes no longer have all older files"
         );
     }
-    let json = json!({"commits": rows, "left_out": left_out, "may_be_more": commits.is_incomplete});
+    let may_be_more = commits.is_incomplete || commits.is_count_cut_short;
+    let json = json!({"commits": rows, "left_out": left_out, "may_be_more": may_be_more});
     Ok(CtlOutput { text, json, exit_code: 0 })
 }
 

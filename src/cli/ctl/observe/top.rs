@@ -121,14 +121,7 @@ fn render_report(tops: &[NodeActivityReport], objects: &[TopObject], rows: usize
     let mut out = format!(
         "in the last {seconds:.1} s: {connected}, {commits} commits, {conflicts} conflicts, {loads} loads"
     );
-    let mut clients: Vec<_> =
-        tops.iter().flat_map(|top| top.clients.iter().map(move |client| (top, client))).collect();
-    clients.sort_by_key(|(_, client)| Reverse(client.counts.sum()));
-    let clients = clients.iter().take(rows).map(|(top, client)| {
-        let from = client.from.as_deref().unwrap_or("(has left)");
-        (format!("{from} on {}", top.node), client.counts, bytes(client.written_bytes))
-    });
-    out += &render_counts_table("busiest clients", "written", clients);
+    out += &render_busiest_clients(tops, rows);
     let by = |count: fn(&ActivityCounts) -> u64| {
         let mut hot: Vec<&TopObject> =
             objects.iter().filter(|object| count(&object.counts) > 0).collect();
@@ -138,8 +131,42 @@ fn render_report(tops: &[NodeActivityReport], objects: &[TopObject], rows: usize
             (format!("oid {}", object.oid), object.counts, class)
         })
     };
-    out + &render_counts_table("by conflicts", "class", by(|counts| counts.conflicts))
-        + &render_counts_table("by loads", "class", by(|counts| counts.loads))
+    out + &render_objects("by conflicts", by(|counts| counts.conflicts))
+        + &render_objects("by loads", by(|counts| counts.loads))
+}
+
+/// A name comes last, and stays in one line, so that it can be searched for and copied.
+fn render_busiest_clients(tops: &[NodeActivityReport], rows: usize) -> String {
+    let mut clients = Vec::from_iter(
+        tops.iter().flat_map(|top| top.clients.iter().map(move |client| (top, client))),
+    );
+    clients.sort_by_key(|(_, client)| Reverse(client.counts.sum()));
+    let mut table = plain_table();
+    table.set_width(u16::MAX).set_header([
+        "commits",
+        "conflicts",
+        "loads",
+        "written",
+        "busiest clients",
+    ]);
+    for (top, client) in clients.into_iter().take(rows) {
+        let ActivityCounts { commits, conflicts, loads } = client.counts;
+        let [commits, conflicts, loads] =
+            [commits, conflicts, loads].map(|count| count.to_string());
+        let from = client.from.as_deref().unwrap_or("other clients");
+        let place = client
+            .proxy
+            .as_ref()
+            .map_or(format!("on {}", top.node), |name| format!("at proxy {name}"));
+        table.add_row([
+            commits,
+            conflicts,
+            loads,
+            bytes(client.written_bytes),
+            printable(&format!("{from} {place}")),
+        ]);
+    }
+    if table.is_empty() { String::new() } else { format!("\n\n{}", table.trim_fmt()) }
 }
 
 /// The clients that have waited, and for what. Returns an empty text if there are none.
@@ -183,13 +210,12 @@ fn render_awaited_clients(awaited: &[AwaitedClient], rows: usize) -> String {
 }
 
 /// Renders one table. Returns an empty text if there are no rows.
-fn render_counts_table(
+fn render_objects(
     first: &str,
-    last: &str,
     rows: impl Iterator<Item = (String, ActivityCounts, String)>,
 ) -> String {
     let mut table = plain_table();
-    table.set_width(80).set_header([first, "commits", "conflicts", "loads", last]);
+    table.set_width(80).set_header([first, "commits", "conflicts", "loads", "class"]);
     // A long class name is wrapped at its dots.
     table.column_iter_mut().skip(4).for_each(|column| _ = column.set_delimiter('.'));
     for (first, ActivityCounts { commits, conflicts, loads }, last) in rows {

@@ -102,15 +102,21 @@ fn decision_not_found(kept: &[&HistoryEntry], number: u64) -> DecisionNotFoundEr
     }
 }
 
+/// Begins the `NoteHook` of an undo. A Raft command of its own would raise the level of the log, and so bar the way
+/// back to the previous release.
+pub const UNDO_NOTE: &str = "undo: ";
+
 fn decision_for_output(state: &State, decision: &HistoryEntry) -> Decision {
     let name = |id| state.member(id).map_or_else(|| id.to_string(), |member| member.name.clone());
     let waited_us = Some(decision.clients_waited_us).filter(|&waited| waited != 0);
+    let undone =
+        decision.why.strip_prefix(UNDO_NOTE).filter(|_| decision.kind() == DecisionKind::Hook);
     Decision {
         number: decision.number,
         time: rfc3339(decision.wall_us),
         epoch: decision.epoch.0,
-        what: decision.kind_name.clone(),
-        why: decision.why.clone(),
+        what: undone.map_or(&*decision.kind_name, |_| DecisionKind::Undo.name()).to_owned(),
+        why: undone.unwrap_or(&decision.why).to_owned(),
         asked_by: decision.asked_by.clone(),
         node: decision.node.map(name),
         clients_waited_ms: waited_us.map(|waited| waited as f64 / 1000.0),

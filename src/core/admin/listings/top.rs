@@ -88,10 +88,13 @@ impl ActivityCounts {
 /// The activity of one client connection.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct TopClient {
-    /// The connection's number in the node's log; 0 for all clients of a proxy.
+    /// The connection's number in the log of its node or proxy; 0 for the sum of the clients that are not listed.
     pub connection: u64,
-    /// Where the connection comes from; `null` if it is closed.
+    /// The client's label, address, process, user, host and program, as far as they are known.
     pub from: Option<String>,
+    /// The proxy to which the client is connected; `null` if it is connected to the node.
+    #[serde(default)]
+    pub proxy: Option<String>,
     /// The client's commits, conflicts and loads.
     pub counts: ActivityCounts,
     /// Bytes of data in the client's stored commits.

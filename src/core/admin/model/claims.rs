@@ -64,6 +64,9 @@ pub struct Grounds {
     pub exclusion: Option<Exclusion>,
     /// Voters that share one of several hosts, and without which commits would stop.
     pub voters_on_one_host: Vec<String>,
+    /// Proxies that reach only one node, and so would not survive a failure that the nodes survive.
+    #[serde(default)]
+    pub proxies_with_sole_node: Vec<String>,
 }
 
 /// Where the acknowledged commits are.

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::commit_times::CommitTimes;
 use super::integrity::{CorruptionStatus, MissingFilesStatus, ScrubStatus, VerifiedPosition};
 use super::rebase::RebaseStatus;
 
@@ -61,6 +62,9 @@ pub struct NodeStatus {
     /// The age of `commit_latency_ms`, in milliseconds.
     #[serde(default)]
     pub commit_latency_age_ms: Option<u64>,
+    /// The times of all these commits.
+    #[serde(default)]
+    pub commit_times: CommitTimes,
     /// The size of its file, and its free space.
     pub disk: DiskStatus,
     /// Time since the answering node last received anything from this node; `null` if it has not since its own start.

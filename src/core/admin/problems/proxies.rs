@@ -6,6 +6,7 @@ use packmaster_proto::control::proxy_trouble::Cause;
 
 use super::{Facts, Finding};
 use crate::admin::model::{Certainty, Verdict};
+use crate::admin::status::proxies::ProxyStatus;
 use crate::next_step::run;
 use crate::versions::PROGRAM_VERSION;
 
@@ -46,6 +47,21 @@ pub(super) fn find_proxies_not_ready(facts: &Facts<'_>) -> Vec<Finding> {
         Some(proxy_finding(name, format!("The proxy {name} cannot serve{why}."), advice))
     };
     trouble_cause_by_proxy(facts).into_iter().filter_map(finding).collect()
+}
+
+pub(super) fn find_proxies_with_sole_node(facts: &Facts<'_>) -> Vec<Finding> {
+    let finding = |proxy: &ProxyStatus| {
+        let ProxyStatus { name, node, .. } = proxy;
+        let text = format!(
+            "The proxy {name} reaches only {node}. If {node} fails, the proxy's clients stop."
+        );
+        let why = "shows why it reaches no other node. Let the firewalls admit that host to the peer port of each node";
+        proxy_finding(name, text, why)
+    };
+    let has_sole_node = |proxy: &&ProxyStatus| {
+        proxy.reaches.len() == 1 && facts.grounds.proxies_with_sole_node.contains(&proxy.name)
+    };
+    facts.status.proxies.connected.iter().filter(has_sole_node).map(finding).collect()
 }
 
 /// The cluster cannot tell a proxy that is cut off from one whose host was shut down for good. So this is no warning.

@@ -5,7 +5,7 @@
 
 use packmaster_proto::control::{Beat, UnseenTail};
 
-use super::{catch_up, exclusion, hosts, safety};
+use super::{catch_up, exclusion, hosts, proxies, safety};
 use crate::admin::model::Certainty::{Disproved, Proved, Unknown};
 use crate::admin::model::{Certainty, Claims, DataSafety, Grounds, Status};
 use crate::admin::view::ClusterView;
@@ -30,7 +30,10 @@ pub(super) fn assess(view: &ClusterView, status: &Status) -> (Claims, Grounds) {
     // A voter that only this node does not hear may still count.
     let hears_all_that_work = members_are_current == Proved
         && !view.state.raft_voters().into_iter().any(|id| view.is_heard_only_by_others(id));
+    let proxies_with_sole_node =
+        if status.survives_failures > 0 { proxies::with_sole_node(view) } else { Vec::new() };
     let survives_failure = match takes_commits {
+        Proved if !proxies_with_sole_node.is_empty() => Disproved,
         Proved if status.survives_failures > 0 && on_one_host.is_empty() => Proved,
         Proved if hears_all_that_work || !on_one_host.is_empty() => Disproved,
         Disproved => Disproved,
@@ -50,7 +53,7 @@ pub(super) fn assess(view: &ClusterView, status: &Status) -> (Claims, Grounds) {
         members_are_current,
     };
     let voters_on_one_host = on_one_host.into_iter().map(|id| view.name(id)).collect();
-    (claims, Grounds { data, exclusion, voters_on_one_host })
+    (claims, Grounds { data, exclusion, voters_on_one_host, proxies_with_sole_node })
 }
 
 /// Each change of the members is in the logs of a majority, and a leader has them apply it.

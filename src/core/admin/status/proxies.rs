@@ -11,6 +11,8 @@ use crate::next_step::printable;
 
 /// `ctl status` lists this many, and counts the others.
 const LISTED_MAX: usize = 5;
+/// For so long a proxy may reach only one node, before that is a problem.
+const SOLE_NODE_MS: u64 = 20_000;
 
 /// All enrolled proxies.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -37,6 +39,9 @@ pub struct ProxyStatus {
     /// The proxy's certificate; `null` without TLS.
     #[serde(default)]
     pub certificate: Option<ProxyCertificate>,
+    /// The nodes with data that answer it. Empty if the proxy does not report them.
+    #[serde(default)]
+    pub reaches: Vec<String>,
 }
 
 /// The certificate that a proxy shows to nodes.
@@ -75,6 +80,12 @@ pub(in crate::admin) fn newest_reports(
     BTreeMap::from_iter(reports.into_iter().map(|report| (report.0.id, report))).into_values()
 }
 
+/// The names of the proxies that the loss of their node would cut off, although other nodes run.
+pub(super) fn with_sole_node(view: &ClusterView) -> Vec<String> {
+    let reports = newest_reports(view).filter(|(proxy, _)| proxy.sole_node_ms >= SOLE_NODE_MS);
+    reports.map(|(proxy, _)| proxy.name.clone()).collect()
+}
+
 pub(in crate::admin) fn proxy_versions(view: &ClusterView) -> Vec<ProxyVersion> {
     let mut all = Vec::from_iter(newest_reports(view).map(|(proxy, _)| ProxyVersion {
         name: proxy.name.clone(),
@@ -100,7 +111,13 @@ pub(super) fn proxies_status(view: &ClusterView) -> ProxiesStatus {
             days_left: days_left(expires, (view.now_wall_us / 1_000_000) as i64),
         });
         let name = proxy.name.clone();
-        ProxyStatus { name, node: node.clone(), clients: proxy.clients, certificate }
+        ProxyStatus {
+            name,
+            node: node.clone(),
+            clients: proxy.clients,
+            certificate,
+            reaches: proxy.reached.clone(),
+        }
     });
     let mut connected = Vec::from_iter(newest);
     connected.sort();

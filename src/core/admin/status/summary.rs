@@ -119,6 +119,9 @@ impl Summary<'_> {
             (Certainty::Proved, 1) => "The cluster survives one more failure.",
             (Certainty::Proved, count) => &format!("The cluster survives {count} more failures."),
             _ if !together.is_empty() => &format!("Commits stop if the host of {together} fails."),
+            _ if !self.grounds.proxies_with_sole_node.is_empty() => {
+                "One failure may cut an application off."
+            }
             _ if has_exactly_two_voters(self.status) => {
                 "Two voters are not safer than one: commits stop if either fails. Add a third, or a witness, on a host \
                  of its own."

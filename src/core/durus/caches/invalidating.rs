@@ -65,11 +65,7 @@ impl Sessions {
     }
 
     fn session_of_commit(&self, commit_id: CommitId) -> Option<ConnId> {
-        let count = u64::from_be_bytes(commit_id.0[8..].try_into().expect("8 of 16 bytes"));
-        if self.commit_id_of_request(count) != commit_id {
-            return None;
-        }
-        self.waiters.session_of_request(count)
+        self.waiters.session_of_request(commit_id.count_of(self.boot)?)
     }
 
     /// Records that the visible seq has jumped to `to`, skipping transactions, because the node switched to another

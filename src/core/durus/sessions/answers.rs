@@ -156,7 +156,7 @@ impl Sessions {
             Some(WaitState::Commit(commit)) => {
                 session.unused_oids.on_commit_stored(&commit.records);
                 session.starvation.on_commit_stored(&self.limits, now);
-                self.commit_latency.add(session.commit_timed_since(), now);
+                self.time_stored_commit(conn, &commit, now);
                 self.outcomes.current_period_mut(now).commits += 1;
                 if let Some(activity) = &mut self.activity_counters {
                     activity.count_stored_commit(conn, &commit);
@@ -193,7 +193,7 @@ impl Sessions {
         now: Now,
         out: &mut Vec<SessionAction>,
     ) {
-        let commit_id = self.commit_id_of_request(commit.request_id);
+        let commit_id = self.commit_id_of_request(conn, commit.request_id);
         let command = DurusCommandKind::Commit(commit_id, commit.seq);
         let since = self.sessions[&conn].commit_timed_since();
         milestones::record_milestone(Milestone::Answered(command, since));

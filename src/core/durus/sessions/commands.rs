@@ -14,6 +14,7 @@ use super::wait_state::{CommandAwaitingSeq, CommandToRepeat, CommitInFlight, Wai
 use super::{Sessions, open_session_mut};
 use crate::durus::Limits;
 use crate::durus::caches::positions::POSITION_MARKER_OID;
+use crate::durus::names::is_label;
 use crate::durus::requests::{ForwardedCommit, RequestToMaster};
 use crate::durus::turns::{TurnEvent, is_thread_marker};
 use crate::durus::wire::{self, Command};
@@ -239,6 +240,7 @@ impl Sessions {
                 self.answer_thread_marker(conn, oid, out)
             }
             Command::Load(oid) => self.read(conn, CommandAwaitingSeq::Load(oid), now, view, out)?,
+            Command::Bulk(oids) if is_label(&oids) => self.answer_label(conn, &oids, out),
             Command::Bulk(oids) => {
                 self.read(conn, CommandAwaitingSeq::Bulk(oids), now, view, out)?
             }
@@ -580,7 +582,7 @@ impl Sessions {
         let commit = session.stage.commit().expect("the session waits for a commit");
         let read_set = session.read_set_if_small(touched_bytes_max.max(commit.data_bytes as usize));
         let forwarded = ForwardedCommit {
-            commit_id: self.commit_id_of_request(commit.request_id),
+            commit_id: self.commit_id_of_request(conn, commit.request_id),
             session: conn.0,
             client_synced_seq: commit.base_seq,
             uncommitted_tip_seen: commit.uncommitted_tip_seen,

@@ -13,7 +13,8 @@ use std::collections::BTreeMap;
 
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{
-    AdminReply, AdminRequest, ListFiles, OfferedFile, Outcome, ReadFile, STALE_FILE,
+    AdminReply, AdminRequest, LOCATED_OIDS_MAX, ListFiles, LocateObjects, OfferedFile, Outcome,
+    ReadFile, STALE_FILE,
 };
 use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
@@ -23,13 +24,16 @@ use crate::control::Refusal;
 use crate::datadir::orphans::ORPHANS_DIRECTORY;
 use crate::delays::KEPT_FOR_READER_MS;
 use crate::node::state::readers::RemovalCause;
-use crate::node::state::{Context, FETCH_BYTES_MAX, JobPurpose, ServedFile, VisibleExtent, jobs};
+use crate::node::state::{
+    Context, FETCH_BYTES_MAX, JobPurpose, ServedFile, VisibleExtent, jobs, local_file,
+};
 use crate::pack::blocks::ReadBlockJob;
 use crate::pack::{Job, JobOutcome, JobResult};
 use crate::policy::catch_up::CatchUp;
 use crate::replication::requests::ReplyEnvelope;
+use crate::shelf::LocateJob;
 use crate::storage::DiskError;
-use crate::types::{Generation, NodeId};
+use crate::types::{Generation, NodeId, Oid, Seq};
 
 mod confirm;
 mod lag;
@@ -62,7 +66,7 @@ struct PendingRead {
     /// The shell's number of the request, and the tool's.
     reply_handle: u64,
     request_id: u64,
-    /// None for an orphan.
+    /// None unless it reads a data file.
     generation: Option<Generation>,
 }
 
@@ -116,6 +120,16 @@ impl FileCopyServer {
                     return Some(());
                 }
                 Err(why) => ask_elsewhere_reply(id, why.0),
+            },
+            Some(Verb::LocateObjects(wanted)) => match self.plan_locate_job(wanted, cx) {
+                Some(work) => {
+                    let job = jobs::start_job(JobPurpose::Copy, Job::Locate(Box::new(work)), cx);
+                    let pending =
+                        PendingRead { reply_handle: request, request_id: id, generation: None };
+                    self.requests_by_read_job.insert(job, pending);
+                    return Some(());
+                }
+                None => refusal(id, "the index does not have that state"),
             },
             // These verbs are not needed for a node's files, and get an empty answer: the chains verify the files
             // without a hash, and tools poll for changes themselves.
@@ -182,6 +196,19 @@ impl FileCopyServer {
             0 => Err(format!("there is no committed data at offset {}", read.offset).into()),
             len => Ok(ReadBlockJob { file_name, offset: read.offset, len }),
         }
+    }
+
+    fn plan_locate_job(&self, wanted: &LocateObjects, cx: &Context) -> Option<LocateJob> {
+        let (shelf, seq) = (cx.file.shelf(), Seq(wanted.seq));
+        let has_state = wanted.generation == cx.file.generation().0
+            && local_file::has_elected_file(cx)
+            && seq <= cx.file.committed().min(shelf.indexed())
+            && shelf.end_of(seq) == Some(wanted.end_offset);
+        let has_room = self.requests_by_read_job.len() < CONCURRENT_READS_MAX
+            && wanted.oids.len() <= LOCATED_OIDS_MAX;
+        let oids = (has_state && has_room)
+            .then(|| Vec::from_iter(wanted.oids.iter().copied().map(Oid)))?;
+        shelf.locate_at(wanted.end_offset, &oids)
     }
 
     pub fn on_read_job_done(&mut self, job: u64, result: JobResult, cx: &mut Context) {

@@ -144,6 +144,7 @@ impl ConnectedProxies {
                     *follower = None;
                 } else if let Some(follower) = follower {
                     follower.on_ping(&ping);
+                    follower.note_reached_nodes(&ping.reached, cx);
                 }
                 if let Some(commit) = ping.oversized_commit {
                     memory::note_oversized(*commit, cx);
@@ -309,7 +310,7 @@ impl ConnectedProxies {
 
     pub fn follower_reports(&self, cx: &Context) -> Vec<ProxyReport> {
         let heard = self.links.values().filter(|link| link.is_recently_heard(cx));
-        heard.flat_map(|link| &link.following_proxy).map(FollowingProxy::report).collect()
+        heard.flat_map(|link| &link.following_proxy).map(|proxy| proxy.report(cx.now)).collect()
     }
 
     pub fn on_proxy_refused(&mut self, name: String, version: String, cx: &Context) {

@@ -70,10 +70,11 @@ impl IndexUndoLog {
         self.oldest_undoable_offset = self.oldest_undoable_offset.max(offset);
     }
 
-    pub fn oids_stored_since(&self, offset: u64) -> impl Iterator<Item = u64> + '_ {
+    /// The objects that were stored from `offset` on, with their previous offsets, newest first.
+    pub fn replaced_since(&self, offset: u64) -> impl Iterator<Item = (Oid, Option<u64>)> + '_ {
         let since = self.transactions.iter().rev().take_while(|tx| tx.offset >= offset);
         let records = since.map(|tx| tx.record_count).sum();
-        self.previous_offsets.iter().rev().take(records).map(|(oid, _)| oid.0)
+        self.previous_offsets.iter().rev().take(records).copied()
     }
 
     pub fn can_undo_to(&self, offset: u64) -> bool {

@@ -16,7 +16,6 @@ use tokio::time::timeout;
 
 use super::enrolment::{EnrolmentService, answer_administrator, remove_ca_key_holder};
 use super::restore::RestoreHandler;
-use crate::node::clients::client_names::ClientNames;
 use crate::node::clients::connections::SharedClientState;
 use crate::node::datadir::salvage::SalvageHandler;
 use crate::runtime::reactor::InputSender;
@@ -39,7 +38,6 @@ struct SharedGatewayState {
     enrolment_service: OnceLock<Arc<EnrolmentService>>,
     durus_client_state: OnceLock<Arc<SharedClientState>>,
     next_request_id: AtomicU64,
-    client_names: ClientNames,
     reply_senders_by_request: Mutex<HashMap<u64, oneshot::Sender<AdminReply>>>,
 }
 
@@ -54,7 +52,6 @@ impl AdminGateway {
             enrolment_service: OnceLock::new(),
             durus_client_state: OnceLock::new(),
             next_request_id: AtomicU64::new(1),
-            client_names: ClientNames::default(),
             reply_senders_by_request: Mutex::default(),
         }))
     }
@@ -133,7 +130,6 @@ impl AdminGateway {
     async fn ask_core_with_timeout(&self, message: AdminRequest, within: Duration) -> AdminReply {
         let request = self.0.next_request_id.fetch_add(1, Ordering::Relaxed);
         let id = message.id;
-        let is_top = matches!(message.verb, Some(Verb::Top(_)));
         let (answer, answered) = oneshot::channel();
         lock(&self.0.reply_senders_by_request).insert(request, answer);
         // Removes the request when its sender no longer waits for the answer.
@@ -142,7 +138,6 @@ impl AdminGateway {
         });
         self.0.to_core.put(Input::Admin { request, message });
         match timeout(within, answered).await {
-            Ok(Ok(reply)) if is_top => self.0.client_names.add_to_top_reply(reply),
             Ok(Ok(reply)) => reply,
             // There was no answer, or the node is shutting down.
             _ => AdminReply {
@@ -164,11 +159,6 @@ impl AdminGateway {
             // Fails if the sender has just stopped waiting.
             let _ = answer.send(reply);
         }
-    }
-
-    /// The table of client names, which are added to answers about clients.
-    pub(crate) fn client_names(&self) -> ClientNames {
-        self.0.client_names.clone()
     }
 
     /// Ends all waits at shutdown.

@@ -134,9 +134,10 @@ impl CommittedDataFiles {
     /// The length of the part of a file that belongs to the cluster's history, and the last transaction of that part.
     /// None if the file diverged from that history before the cut of the next generation.
     pub fn committed_end_of(&self, file: &DataFile) -> Result<Option<(u64, Seq)>, ReplicaError> {
-        let until = |seq| -> Result<_, ReplicaError> {
-            let scan = Scan::up_to(file.file.clone(), file.len).skipping_base().believing();
-            let mut scan = scan.at_moment(seq);
+        let until = |moment: Option<Moment>| -> Result<_, ReplicaError> {
+            let is_early = |meta: &TxMeta| moment.is_none_or(|moment| !moment.is_before(meta));
+            let mut scan =
+                Scan::of_recent(&file.file, file.len, is_early).believing().at_moment(moment);
             scan.finish(&mut |_| {})?;
             Ok(scan.sealed().map(|(_, tip)| tip))
         };

@@ -1,13 +1,17 @@
 //! Answers the requests of `ctl restore` that need no core: receives a file to restore from, and computes the `plan`.
 
+pub mod commits;
 pub mod plan;
+mod recent;
 
 use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use packmaster_core::admin::listings::top::class_of;
 use packmaster_core::admin::{data_reply, done_reply, refusal};
 use packmaster_core::delays::FREE_SPACE_EVERY_MS;
 use packmaster_core::storage::Disk;
@@ -35,13 +39,23 @@ pub(in crate::node) struct RestoreHandler {
     disk: Arc<dyn Disk>,
     /// Each plan's number from ctl and its reply, newest last. Only the newest may be running, without a reply yet.
     plans: Mutex<Vec<(u64, Option<AdminReply>)>>,
+    /// How far the running plan has read whole files.
+    permille: AtomicU32,
+}
+
+fn class_name_of(record: &[u8]) -> String {
+    class_of(record).unwrap_or_else(|| "?".to_owned())
 }
 
 impl RestoreHandler {
     /// Creates the handler, and removes files that were uploaded to an earlier process.
     pub fn new(directory: &Path, disk: Arc<dyn Disk>) -> Arc<RestoreHandler> {
-        let handler =
-            RestoreHandler { directory: directory.to_owned(), disk, plans: Mutex::default() };
+        let handler = RestoreHandler {
+            directory: directory.to_owned(),
+            disk,
+            plans: Mutex::default(),
+            permille: 0.into(),
+        };
         handler.remove_uploaded_files();
         Arc::new(handler)
     }
@@ -61,11 +75,13 @@ impl RestoreHandler {
                 plans.remove(0);
             }
             plans.push((request.plan, None));
+            self.permille.store(0, Ordering::Relaxed);
             let handler = self.clone();
             let disk = self.disk.clone();
             let core = CoreClient { gateway: gateway.clone(), runtime: Handle::current(), disk };
             tokio::task::spawn_blocking(move || {
-                let reply = match plan::compute_restore_preview(request.state, &core) {
+                let show = |permille| handler.permille.store(permille as u32, Ordering::Relaxed);
+                let reply = match plan::compute_restore_preview(request, &core, &show) {
                     Ok(plan) => data_reply(0, &plan),
                     Err(why) if why.is::<plan::StateTooOld>() => AdminReply {
                         refusal_code: RefusalCode::StateTooOld.into(),
@@ -76,7 +92,8 @@ impl RestoreHandler {
                 lock(&handler.plans).last_mut().expect("it was pushed").1 = Some(reply);
             });
         }
-        done_reply(0, String::new(), Vec::new())
+        let permille = Some(self.permille.load(Ordering::Relaxed)).filter(|permille| *permille > 0);
+        AdminReply { permille, ..done_reply(0, String::new(), Vec::new()) }
     }
 
     pub async fn receive_upload_part(self: &Arc<Self>, upload: Upload) -> AdminReply {

@@ -19,6 +19,8 @@ use bytes::{Buf, Bytes, BytesMut};
 use packmaster_core::durus::ListenerPolicy;
 use packmaster_core::node::io::Input;
 use packmaster_core::types::ConnId;
+use packmaster_proto::admin::admin_request::Verb;
+use packmaster_proto::admin::{AdminRequest, NameClient};
 use slog::{Logger, debug, info};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{Notify, RwLock, RwLockWriteGuard, oneshot};
@@ -231,7 +233,6 @@ impl ClientConnectionTable {
 }
 
 pub(crate) struct SharedClientState {
-    pub names: super::client_names::ClientNames,
     pub clients: ClientConnectionTable,
     /// Limit for the data that waits for one client, in bytes.
     pub session_bytes_max: usize,
@@ -255,7 +256,6 @@ pub(crate) struct SharedClientState {
 impl SharedClientState {
     pub fn new(
         client_limits: &packmaster_core::durus::Limits,
-        names: super::client_names::ClientNames,
         limits: Arc<LimitHitCounters>,
         admission: Arc<IpAllowlistFilter>,
         to_core: &InputSender,
@@ -263,7 +263,6 @@ impl SharedClientState {
         log: &Logger,
     ) -> Arc<SharedClientState> {
         Arc::new(SharedClientState {
-            names,
             clients: ClientConnectionTable::default(),
             quota: ClientConnectionQuota::new(client_limits.clients_max),
             inherited_over_quota: ClientConnectionQuota::new(tokio::sync::Semaphore::MAX_PERMITS),
@@ -304,14 +303,15 @@ impl SharedClientState {
 
 pub(in crate::node) async fn serve(
     port: &SharedClientState,
-    conn: ConnId,
+    client: NameClient,
     stream: ClientSocket,
     access: ListenerPolicy,
-    from: &str,
     listener: &Arc<str>,
 ) {
-    let _named = port.names.enter(conn, from);
-    port.to_core.put(super::client_names::naming_input(conn, from));
+    let (conn, from) = (ConnId(client.connection), &*client.from);
+    let message =
+        AdminRequest { verb: Some(Verb::NameClient(client.clone())), ..Default::default() };
+    port.to_core.put(Input::Admin { request: u64::MAX, message });
     let ended = run_client_connection(port, conn, access, stream, listener.clone()).await;
     let listener = &**listener;
     let limit =

@@ -14,6 +14,7 @@ use std::time::Duration;
 use packmaster_core::durus::ListenerPolicy;
 use packmaster_core::node::Input;
 use packmaster_core::types::ConnId;
+use packmaster_proto::admin::NameClient;
 use slog::{Logger, info, warn};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, copy, split};
 use tokio::net::{TcpStream, UnixStream};
@@ -21,6 +22,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use super::client_names::{self, LocalClient};
 use super::connections as clients;
 use super::connections::SharedClientState;
 use super::limits::{self, ClientConnectionQuota};
@@ -122,7 +124,7 @@ pub(crate) async fn accept(
             port.to_core.put(Input::ClientClosed { conn });
             continue;
         };
-        connections.spawn(gate.clone().serve(conn, Ok(stream), counted, from));
+        connections.spawn(gate.clone().serve(conn, Ok(stream), counted, from, None));
     }
     loop {
         let _accepting = port.accept_pause_lock.read().await;
@@ -135,16 +137,23 @@ pub(crate) async fn accept(
             },
             () = until.wait_for_shutdown() => break,
         };
+        let local = accepted.as_ref().ok().and_then(|(stream, ..)| LocalClient::of(stream));
         match (accepted, gate.access_rules.tls.clone()) {
             (Ok((_, Some(from), _)), _) if !gate.admits_ip(from) => {}
             (Ok((AcceptedStream::Tcp(stream), _, from)), Some(tls)) => {
                 let (place, _) = handshakes.acquire_evicting_oldest().await;
-                connections.spawn(gate.clone().serve_tls_client(tls, stream, place, from));
+                connections.spawn(gate.clone().serve_tls_client(tls, stream, place, from, local));
             }
             (Ok((accepted, _, from)), _) => {
                 if let Some(counted) = gate.acquire_client_quota(&from) {
                     let stream = ClientSocket::of(accepted);
-                    connections.spawn(gate.clone().serve(port.next_conn(), stream, counted, from));
+                    connections.spawn(gate.clone().serve(
+                        port.next_conn(),
+                        stream,
+                        counted,
+                        from,
+                        local,
+                    ));
                 }
             }
             (Err(error), _) => {
@@ -203,9 +212,12 @@ impl ListenerContext {
         stream: io::Result<ClientSocket>,
         _counted: QuotaShare,
         from: String,
+        local: Option<LocalClient>,
     ) -> io::Result<()> {
         let policy = self.access_rules.session_policy;
-        clients::serve(&self.client_state, conn, stream?, policy, &from, &self.name).await;
+        let from = client_names::complete(from, local).await;
+        let client = NameClient { connection: conn.0, from, is_undo: false };
+        clients::serve(&self.client_state, client, stream?, policy, &self.name).await;
         Ok(())
     }
 
@@ -215,6 +227,7 @@ impl ListenerContext {
         stream: TcpStream,
         mut place: Place,
         from: String,
+        local: Option<LocalClient>,
     ) -> io::Result<()> {
         let ListenerContext { client_state: port, name, access_rules } = &*self;
         let caller = format!("{from} at {name}");
@@ -232,7 +245,10 @@ impl ListenerContext {
         let inner = ClientSocket::of(AcceptedStream::Unix(inner))?;
         let certificate = socket.peer_certificate();
         let policy = access_rules.session_policy;
-        let mut session = pin!(clients::serve(port, port.next_conn(), inner, policy, &from, name));
+        let from = client_names::complete(from, local).await;
+        let client =
+            NameClient { connection: port.next_conn().0, from: from.clone(), is_undo: false };
+        let mut session = pin!(clients::serve(port, client, inner, policy, name));
         let mut relayed = pin!(async {
             tokio::select! {
                 () = relay_to_session_socket(socket, outer) => {}
@@ -249,7 +265,7 @@ impl ListenerContext {
     }
 }
 
-/// Serves an administrator's connection as a Durus client. No quota applies, since such connections are few.
+/// Serves the connection of `ctl undo` as a Durus client. No quota applies, since such connections are few.
 pub(in crate::node) async fn serve_administrator(
     port: Arc<SharedClientState>,
     socket: impl AsyncRead + AsyncWrite,
@@ -259,8 +275,9 @@ pub(in crate::node) async fn serve_administrator(
     let inner = ClientSocket::of(AcceptedStream::Unix(inner))?;
     // A separate task reports the session's end to the core even if this future is dropped.
     tokio::spawn(async move {
-        let access = ListenerPolicy::default();
-        clients::serve(&port, port.next_conn(), inner, access, &from, &"ctl".into()).await
+        let from = format!("undo by {from}");
+        let client = NameClient { connection: port.next_conn().0, from, is_undo: true };
+        clients::serve(&port, client, inner, ListenerPolicy::default(), &"ctl".into()).await
     });
     relay_to_session_socket(socket, outer).await;
     Ok(())

@@ -308,9 +308,9 @@ mod tests {
             found.iter().find(|(path, _)| path.ends_with("node/datadir/prepare.rs")).unwrap();
         assert_eq!(here.matches("PosixDisk::").count(), 1);
         assert!(here.contains("CheckedDisk::new(Arc::new(disk))"));
-        // No other code can open a file of a data directory: the remaining places open a configuration, a log, a
-        // socket, an imported file, a certificate, a token, a key, an upload, an archive, or a proxy's sessions and
-        // members. `release` only closes files, and `private` creates copies outside of data directories.
+        // No other code can open a file of a data directory: the remaining places open a configuration, a log, the
+        // authors, a socket, an imported file, a certificate, a token, a key, an upload, an archive, or a proxy's
+        // sessions and members. `release` only closes files, and `private` creates copies outside of data directories.
         for word in ["fs::File", "File::open", "OpenOptions"] {
             for user in users(word) {
                 let may = [
@@ -330,6 +330,7 @@ mod tests {
                     "proxy/handover.rs",
                     "proxy/members.rs",
                     "security/authority.rs",
+                    "telemetry/authors.rs",
                     "telemetry/log.rs",
                 ];
                 assert!(may.contains(&user.as_str()), "{user}: {word}");

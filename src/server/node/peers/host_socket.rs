@@ -20,13 +20,13 @@ use tokio::time::{sleep, timeout};
 
 use super::hello::{HelloError, PeerKind};
 use super::listener::{PeerPortContext, ProtocolError, serve_admin_requests};
-use super::loopback_user;
 use super::relay::{self, RelayTarget};
 use crate::config::{Config, CtlSocketConfig, HostSystemFiles, UnixSocketPermissions};
 use crate::enrolment::findable;
 use crate::enrolment::home::EnrolmentDirectory;
 use crate::net::bind::{BindError, unix};
 use crate::net::frame::{FrameReader, HELLO_BYTES_MAX};
+use crate::net::loopback_user;
 use crate::net::strangers::{Place, UnknownConnectionSlots};
 use crate::net::unix_socket::{SocketFile, UnixError};
 use crate::net::{ACCEPT_PAUSE, HELLO_TIMEOUT, frame, unix_socket};

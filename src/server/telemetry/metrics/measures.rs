@@ -12,8 +12,8 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 
-use crate::telemetry::timeline::CommitLatencyTotals;
-use crate::telemetry::{lock, wall_us};
+use crate::telemetry::slow_commits::SlowCommitLog;
+use crate::telemetry::wall_us;
 
 pub(in crate::telemetry) const BUCKET_BOUNDS_S: [f64; 19] = [
     0.00001, 0.00005, 0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25,
@@ -72,7 +72,7 @@ pub struct EventMetrics {
     turn_waits: Labelled<Counter<f64, AtomicU64>>,
     packs_by_outcome: Labelled<Counter>,
     elections_by_reason: Family<[(&'static str, String); 1], Counter>,
-    latency: Mutex<CommitLatencyTotals>,
+    pub(in crate::telemetry) slow_commits: Mutex<SlowCommitLog>,
 }
 
 impl Default for EventMetrics {
@@ -96,7 +96,7 @@ impl Default for EventMetrics {
             turn_waits: Family::default(),
             packs_by_outcome: Family::default(),
             elections_by_reason: Family::default(),
-            latency: Mutex::default(),
+            slow_commits: Mutex::default(),
         };
         // Create all counters now: Prometheus sees no increase in a counter that appears with its first event.
         use ConflictCause::*;
@@ -146,27 +146,6 @@ impl EventMetrics {
 
     pub fn election(&self, reason: Reason) -> Counter {
         self.elections_by_reason.get_or_create_owned(&[("reason", election_reason_name(reason))])
-    }
-
-    pub(crate) fn note_latency(&self, us: u64) {
-        lock(&self.latency).add(CommitLatencyTotals {
-            commit_count: 1,
-            sum_us: us,
-            slowest_us: us,
-        });
-    }
-
-    pub(crate) fn note_latencies(&self, commit_count: u64, sum_us: u64) {
-        lock(&self.latency).add(CommitLatencyTotals { commit_count, sum_us, slowest_us: 0 });
-    }
-
-    pub(crate) fn note_slowest(&self, us: u64) {
-        lock(&self.latency)
-            .add(CommitLatencyTotals { slowest_us: us, ..CommitLatencyTotals::default() });
-    }
-
-    pub(in crate::telemetry) fn take_latency(&self) -> CommitLatencyTotals {
-        std::mem::take(&mut lock(&self.latency))
     }
 
     /// The registry adds a full stop to each text, and `_total` to the names of counters.

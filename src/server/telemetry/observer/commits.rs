@@ -7,7 +7,9 @@ use packmaster_core::types::{CommitId, Now, Seq};
 use slog::debug;
 
 use super::{TelemetrySinks, micros_between, seconds_between};
+use crate::system::lock;
 use crate::telemetry::otlp::Span;
+use crate::telemetry::slow_commits::SlowCommitLog;
 
 /// Greatest length of each list. Some commits never reach their next milestone, for example those that are refused.
 const TRACKED_COMMITS_MAX: usize = 16_384;
@@ -21,7 +23,6 @@ pub(super) struct CommitTracer {
     unacknowledged_commits: VecDeque<CommitTrace>,
     /// On a slave: commits that are not durable yet, but only those that are logged or traced.
     unsynced_slave_commits: VecDeque<SlaveCommitTrace>,
-    pub is_master: bool,
 }
 
 struct SlaveCommitTrace {
@@ -49,7 +50,6 @@ impl CommitTracer {
             self.arrival_times.clear();
         }
         self.arrival_times.entry(id).or_insert(now);
-        self.is_master = true;
     }
 
     pub fn on_conflict(&mut self, id: CommitId, why: ConflictCause, sinks: &TelemetrySinks) {
@@ -101,7 +101,10 @@ impl CommitTracer {
             histogram.observe(seconds_between(from, until));
             export_commit_span(id, Some(seq), part, (from, until), sinks);
         }
-        sinks.metrics.note_latency(micros_between(arrived, now));
+        let parts = times.map(|(from, until)| micros_between(from, until));
+        if SlowCommitLog::is_worth_remembering(parts) {
+            lock(&sinks.metrics.slow_commits).remember(id, parts);
+        }
         if sinks.control.is_debug_enabled() {
             debug!(sinks.log, "commit: acknowledged";
                 "trace" => %id, "seq" => seq.0, "queue_us" => micros_between(arrived, appended),
@@ -119,12 +122,6 @@ impl CommitTracer {
         if seq.is_some() {
             sinks.metrics.commits.inc();
             sinks.metrics.commit.observe(seconds_between(since, now));
-            if self.is_master {
-                // The commit was counted when acknowledged, but may have waited for an election before it arrived.
-                sinks.metrics.note_slowest(micros_between(since, now))
-            } else {
-                sinks.metrics.note_latency(micros_between(since, now))
-            }
         }
         if sinks.control.is_debug_enabled() {
             debug!(sinks.log, "commit: answered"; "trace" => %id, "seq" => seq.map(|seq| seq.0),

@@ -63,9 +63,8 @@ fn add_to_bucket(buckets: &mut Vec<Durations>, us: u64) {
     buckets[nth].sum_us = buckets[nth].sum_us.saturating_add(us);
 }
 
-/// Adds a proxy's measures to the node's. A master has already timed these commits for the status page, though not
-/// their wait for an election.
-pub(super) fn add_to_metrics(measured: &Measured, is_master: bool, measures: &EventMetrics) {
+/// Adds a proxy's measures to the node's.
+pub(super) fn add_to_metrics(measured: &Measured, measures: &EventMetrics) {
     let commits = replay_into_histogram(&measured.commits, &measures.commit);
     replay_into_histogram(&measured.loads, &measures.load);
     replay_into_histogram(&measured.syncs, &measures.sync);
@@ -73,12 +72,6 @@ pub(super) fn add_to_metrics(measured: &Measured, is_master: bool, measures: &Ev
     measures.loads.inc_by(measured.loaded_objects.into());
     measures.conflict(ConflictCause::Aborted).inc_by(measured.aborted.into());
     measures.conflict(ConflictCause::StaleLoad).inc_by(measured.stale_loads.into());
-    measures.note_slowest(measured.slowest_commit_us);
-    if !is_master {
-        let sums = measured.commits.iter().map(|bucket| bucket.sum_us);
-        let sum_us = sums.fold(0, u64::saturating_add);
-        measures.note_latencies(commits, sum_us.min(u64::from(u32::MAX) << 8));
-    }
 }
 
 /// Observes each command at the mean of its bucket, which keeps counts and sum exact. Returns the number of commands.
@@ -113,7 +106,7 @@ mod tests {
         unreported.add_milestone(&Milestone::Answered(DurusCommandKind::Load(7), at(0)), at(5));
         unreported
             .add_milestone(&Milestone::Conflict(CommitId::NONE, ConflictCause::Aborted), at(0));
-        add_to_metrics(&unreported.take().unwrap(), false, &measures);
+        add_to_metrics(&unreported.take().unwrap(), &measures);
         assert_eq!(unreported.take(), None);
         let text = Exposition::default().text(&measures);
         for line in [

@@ -96,7 +96,7 @@ fn render_latency_chart(axis: &TimeAxis<'_>) -> Markup {
                 @if let (Some(mean), Some(slowest)) = (mean(all), slowest(all)) {
                     span.key.mean { "mean " b { (format!("{mean:.1} ms")) } } " "
                     span.key.slowest { "slowest " b { (format!("{slowest:.1} ms")) } }
-                } @else { "no commits through this node" }
+                } @else { "no commits" }
             }
         }
         (axis.render_plot(&format!("Latency of {} commits over time, in milliseconds", all.commit_count),

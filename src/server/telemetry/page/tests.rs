@@ -6,7 +6,7 @@ use packmaster_proto::control::Decision;
 
 use super::*;
 use crate::telemetry::testing::view;
-use crate::telemetry::timeline::{CommitLatencyTotals, Timeline};
+use crate::telemetry::timeline::Timeline;
 
 const NOW_US: u64 = 1_700_000_000_000_000;
 
@@ -83,8 +83,12 @@ fn an_hour_is_kept_and_one_slow_commit_in_it_stays_visible() {
             3500 => 700_000,
             _ => 1000,
         };
-        let latency = CommitLatencyTotals { commit_count: 1, sum_us: us, slowest_us: us };
-        timeline.add_sample(NOW_US - u64::from(age_s) * 1_000_000, &page.report, latency);
+        let node = page.report.nodes.last_mut().unwrap();
+        node.answering = true;
+        let times = &mut node.commit_times;
+        (times.count, times.sum_us) = (times.count + 2, times.sum_us + us);
+        times.peaks = vec![(times.count - 2, 5_000_000), (times.count, us)];
+        timeline.add_sample(NOW_US - u64::from(age_s) * 1_000_000, &page.report);
     }
     page.samples = timeline.samples();
     assert_eq!(page.samples.len(), 1800);
@@ -94,6 +98,6 @@ fn an_hour_is_kept_and_one_slow_commit_in_it_stays_visible() {
     page.chart_minutes = Some(15);
     assert!(page.html().contains("slowest <b>1.0 ms"));
 
-    timeline.add_sample(NOW_US - 600_000_000, &page.report, CommitLatencyTotals::default());
+    timeline.add_sample(NOW_US - 600_000_000, &page.report);
     assert!(timeline.samples().is_sorted_by_key(|it| it.wall_us), "the clock was set back");
 }

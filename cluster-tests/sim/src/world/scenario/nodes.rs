@@ -84,6 +84,11 @@ impl Scenario {
         self.world.keep_proxy_away(0, as_us(time));
     }
 
+    /// Puts a firewall between the proxy and all other nodes. None removes it.
+    pub fn let_proxy_reach_only(&mut self, node: Option<usize>) {
+        self.world.let_proxies_reach_only(node);
+    }
+
     /// Takes snapshots of all disks, lets the client commit, and restarts all nodes on the snapshots.
     pub fn roll_back_next_commit(&mut self, client: usize) {
         let acknowledged = self.acknowledged_commits();

@@ -13,7 +13,7 @@ use packmaster_core::shelf::{Moment, Scan};
 use packmaster_core::storage::DiskFile;
 use packmaster_core::types::{Chain, Generation, Seq};
 use packmaster_proto::control::Restore;
-use packmaster_server::node::admin::restore::plan::EarlierRestoreSeqs;
+use packmaster_server::node::admin::restore::commits::EarlierRestoreSeqs;
 
 use super::transfer::TransferPlan;
 use crate::tools::last::LastTransaction;

@@ -1,7 +1,7 @@
 //! What is known of the commits that a restore discards. The nodes can count only those in the files that they keep.
 
 use packmaster_server::archive::{TransactionRef, words};
-use packmaster_server::node::admin::restore::plan::CommitRangeSummary;
+use packmaster_server::node::admin::restore::commits::CommitRangeSummary;
 
 #[derive(Clone, Copy)]
 pub(super) enum DiscardedCommits {

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use packmaster_core::admin::exact_rfc3339;
 use packmaster_core::admin::model::words::NodeRole;
 use packmaster_core::admin::model::{NodeStatus, Status};
@@ -99,8 +100,14 @@ impl From<NoPlan> for Failure {
     }
 }
 
-fn request_preview(node: &Client, state: State) -> Result<RestorePreview, NoPlan> {
-    let request = PlanRestore { plan: fastrand::u64(1..), state: Some(state) };
+fn plan_of(state: State) -> PlanRestore {
+    PlanRestore { state: Some(state), ..PlanRestore::default() }
+}
+
+fn request_preview(node: &Client, request: PlanRestore) -> Result<RestorePreview, NoPlan> {
+    let request = PlanRestore { plan: fastrand::u64(1..), ..request };
+    let mut pause = Duration::from_millis(1);
+    let mut progress = None;
     loop {
         let reply = node.query_unchecked(Verb::PlanRestore(request))?;
         let is_state_too_old = reply.refusal_code() == RefusalCode::StateTooOld;
@@ -111,19 +118,38 @@ fn request_preview(node: &Client, state: State) -> Result<RestorePreview, NoPlan
                 refused(format!("the node's answer cannot be read: {error}")).into()
             });
         }
-        std::thread::sleep(POLL_INTERVAL / 5);
+        if let Some(permille) = reply.permille {
+            progress.get_or_insert_with(new_plan_bar).set_position(permille.into());
+        }
+        std::thread::sleep(pause);
+        pause = (2 * pause).min(POLL_INTERVAL / 5);
     }
+}
+
+fn new_plan_bar() -> ProgressBar {
+    let style = ProgressStyle::with_template("comparing all objects {wide_bar} {percent} %");
+    let bar = ProgressBar::new(1000).with_style(style.expect("the template is valid"));
+    bar.with_finish(ProgressFinish::AndClear)
+}
+
+/// The plan for a state of the cluster. Its size is measured only if a disk may be too small for it.
+fn preview_of_own_state(client: &Client, state: State) -> Result<RestorePreview, NoPlan> {
+    let plan = preview_from_any_voter(client, plan_of(state))?;
+    if plan.is_size_bound && !warnings::disk_space_warnings(&plan, &client.status()?).is_empty() {
+        return preview_from_any_voter(client, PlanRestore { needs_size: true, ..plan_of(state) });
+    }
+    Ok(plan)
 }
 
 /// The plan of the first node that has the state.
 pub(in crate::ctl) fn preview_from_any_voter(
     client: &Client,
-    state: State,
+    request: PlanRestore,
 ) -> Result<RestorePreview, NoPlan> {
     let mut causes: Vec<(Vec<String>, String)> = Vec::new();
     let mut is_state_too_old = false;
     for (name, node) in reachable_voters(client, false)? {
-        let why = match request_preview(&node, state) {
+        let why = match request_preview(&node, request) {
             Ok(plan) => return Ok(plan),
             Err(no_plan) => {
                 is_state_too_old |= no_plan.is_state_too_old;
@@ -145,7 +171,7 @@ pub(in crate::ctl) fn preview_from_any_voter(
 
 impl PreparedRestore {
     pub fn from_cluster_history(client: &Client, state: State) -> Result<PreparedRestore, Failure> {
-        let plan = match preview_from_any_voter(client, state) {
+        let plan = match preview_of_own_state(client, state) {
             Err(NoPlan { failure, is_state_too_old: true }) => {
                 let archive = client.status().ok().and_then(|status| status.backups.archive);
                 let way = archive.map_or("FILE-OR-ARCHIVE".into(), |archive| quoted(&archive.url));
@@ -200,7 +226,7 @@ impl PreparedRestore {
         let last = tip.map(|tip| TransactionRef { seq: tip.seq.0, time_us: reached.time_us });
         let what =
             last.map_or(name.to_owned(), |last| format!("{} from {name}", words::point(last)));
-        let own = tip.and_then(|tip| preview_from_any_voter(client, State::AtSeq(tip.seq.0)).ok());
+        let own = tip.and_then(|tip| preview_of_own_state(client, State::AtSeq(tip.seq.0)).ok());
         let own_state = own.as_ref().and_then(|plan| plan.target_state.as_ref());
         let is_in_cluster =
             own_state.zip(tip).is_some_and(|(state, tip)| state.chain == tip.chain.to_string());
@@ -215,7 +241,7 @@ impl PreparedRestore {
         let id = fastrand::u64(1..);
         interrupt.lock_pending_cleanup().uploaded_file = Some((node.clone(), id));
         upload_file(&node, id, path, reached.end, interrupt)?;
-        let plan = request_preview(&node, State::Upload(id))?;
+        let plan = request_preview(&node, plan_of(State::Upload(id)))?;
         let listed =
             node.look(Verb::ListFiles(ListFiles { allow_stale: true, ..ListFiles::default() }))?;
         let cluster = Provenance::from(listed.provenance.unwrap_or_default());
@@ -228,7 +254,7 @@ impl PreparedRestore {
         let mut restore = PreparedRestore::new(plan, last, what);
         if let Some(since_us) = owner.as_ref().map(|_| 0).or(last.map(|last| last.time_us)) {
             // The transactions of a damaged file cannot be counted.
-            let commits = request_preview(&node, State::CommitsSinceWallUs(since_us));
+            let commits = request_preview(&node, plan_of(State::CommitsSinceWallUs(since_us)));
             if let Some(commits) = commits.ok().and_then(|plan| plan.discarded_commits) {
                 restore.discarded = DiscardedCommits::since_file(&commits, owner.is_some());
             }

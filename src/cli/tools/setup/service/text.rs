@@ -61,7 +61,6 @@ ProtectHostname=yes
 ProtectKernelLogs=yes
 ProtectKernelModules=yes
 ProtectKernelTunables=yes
-ProtectProc=invisible
 ";
 
 /// The values from which the text of a systemd unit is generated.
@@ -201,9 +200,7 @@ impl SystemdUnitSpec {
              EnvironmentFile=-{variables}\nEnvironment=\"{ENVIRONMENT_FILE}={variables}\"\n\
              # A removed node ends with status 0, and stays stopped.\nRestart=on-failure\n"
         )?;
-        if self.role == Role::Node {
-            text += "# To list the addresses of this host.\nRestrictAddressFamilies=AF_NETLINK\n";
-        }
+        text += "# To list the addresses of this host, and to name its clients.\nRestrictAddressFamilies=AF_NETLINK\n";
         if self.changes_socket_owner {
             text += "SystemCallFilter=@chown\n";
         }

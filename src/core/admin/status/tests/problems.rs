@@ -182,6 +182,16 @@ const BESIDE_THE_VERDICT: &[(&str, Damage)] = &[
     ("duplicate_node", |view| notice(view, OddityKind::Stranger, 0)),
     ("configuration_differs", |view| notice(view, OddityKind::Configuration, 0)),
     ("proxy_not_ready", |view| troubled_proxy(view, Cause::NoData)),
+    ("proxy_reaches_one_node", |view| {
+        view.sketch().proxies.insert(5, 1);
+        report(view, 1).proxies = vec![packmaster_proto::control::ProxyReport {
+            id: 5,
+            name: "web1".into(),
+            reached: vec!["n1".into()],
+            sole_node_ms: 20_000,
+            ..Default::default()
+        }];
+    }),
     ("proxy_of_other_cluster", |view| report(view, 3).stray_proxies = vec!["web1".into()]),
 ];
 

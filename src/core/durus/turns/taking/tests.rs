@@ -351,5 +351,5 @@ fn the_latency_of_a_commit_has_the_wait_for_its_turn() {
     node.send(A, &commit_data(&[(4, record(4, b"mine"))]));
     node.later(2);
     serve(&mut node);
-    assert_eq!(node.sessions.mean_commit_latency(node.now).unwrap().0, 502_000);
+    assert_eq!(node.sessions.commit_latency(node.now).unwrap().mean_us, 502_000);
 }

@@ -262,7 +262,7 @@ impl DurusClientHandler {
     /// Takes any input from a client's socket. While this node does not serve, it goes to the startup queue.
     pub fn on_client_input(&mut self, input: Input, cx: &mut Context) {
         if let Input::ClientClosed { conn } = input {
-            self.sessions.set_client_name(conn, None);
+            self.sessions.forget_client(conn);
         }
         if !self.is_serving && (!voter::may(Act::Serve, cx) || members::is_witness(cx)) {
             return reject_new_client(input, cx);

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use packmaster_proto::admin::NameClient;
 use packmaster_proto::control::{CommitLatency, TurnStall};
-use packmaster_proto::proxy::Ping;
+use packmaster_proto::proxy::{Counted, CountedClient, Ping};
 use serde::{Deserialize, Serialize};
 
 use crate::admin::listings::top::{
@@ -15,18 +15,18 @@ use crate::admin::listings::top::{
 use crate::admin::{data_reply, refusal};
 use crate::durus::TurnWait;
 use crate::durus::activity::{ActivityCounters, ClientCounts};
-use crate::durus::waits::{Wait, WaitCause, WaitTally};
+use crate::durus::waits::{Wait, WaitCause, WaitTally, decode_client_name};
 use crate::milestones::{self, Milestone};
 use crate::node::handlers::clients::DurusClientHandler;
 use crate::node::state::Context;
-use crate::types::{ConnId, LinkId, Now};
+use crate::types::{LinkId, Now};
 
 /// Greatest number of requests that wait for one count.
 const WAITING_REQUESTS_MAX: usize = 16;
 /// Greatest number of record bytes that are read to find the classes of the listed objects.
 const CLASS_LOOKUP_BYTES_MAX: usize = 4 << 20;
-/// Greatest number of clients whose turns one count lists. Clients come and go, so `clients_max` does not limit them.
-const AWAITED_CLIENTS_MAX: usize = 8192;
+/// Greatest number of clients in each list of a count. Clients come and go, so `clients_max` does not limit them.
+const CLIENTS_MAX: usize = 8192;
 /// The status names a client for some time if one of its turns has kept others waiting for this long.
 const STALL_US_MIN: u64 = 100_000;
 const STALL_REPORTED_MS: u64 = 10_000;
@@ -38,11 +38,48 @@ pub(super) struct ActivitySamplingRun {
     duration_ms: u32,
     /// The shell's number and the id of each request.
     waiting_requests: Vec<(u64, u64)>,
-    /// The row of each proxy, which is listed like one client, and the number of the proxy's own clients.
-    proxy_rows: BTreeMap<LinkId, (TopClient, u64)>,
+    /// The clients of proxies, by their links and connections. Connection 0 has what a proxy has not listed.
+    proxy_rows: BTreeMap<(LinkId, u64), TopClient>,
+    client_counts_by_proxy: BTreeMap<LinkId, u64>,
     /// By name: the sum of the waits for a client's turns, and the longest one, in microseconds.
     waits_by_client: BTreeMap<String, (u64, u64)>,
     masters_waits: WaitTally,
+}
+
+impl ActivitySamplingRun {
+    fn add_proxy_clients(&mut self, link: LinkId, proxy: &str, counted: &Counted) {
+        let Counted { commits, conflicts, loads, written_bytes, .. } = *counted;
+        let from = format!("proxy {proxy}");
+        let mut rest =
+            CountedClient { connection: 0, from, commits, conflicts, loads, written_bytes };
+        for client in counted.clients.iter().take(ROWS_MAX).filter(|client| client.connection > 0) {
+            if self.proxy_rows.len() < CLIENTS_MAX
+                || self.proxy_rows.contains_key(&(link, client.connection))
+            {
+                self.add_to_proxy_row(link, client).proxy = Some(proxy.to_owned());
+                rest.commits = rest.commits.saturating_sub(client.commits);
+                rest.conflicts = rest.conflicts.saturating_sub(client.conflicts);
+                rest.loads = rest.loads.saturating_sub(client.loads);
+                rest.written_bytes = rest.written_bytes.saturating_sub(client.written_bytes);
+            }
+        }
+        if [rest.commits, rest.conflicts, rest.loads] != [0; 3] {
+            self.add_to_proxy_row(link, &rest);
+        }
+    }
+
+    fn add_to_proxy_row(&mut self, link: LinkId, client: &CountedClient) -> &mut TopClient {
+        let row = self.proxy_rows.entry((link, client.connection)).or_default();
+        row.connection = client.connection;
+        if !client.from.is_empty() {
+            row.from = Some(decode_client_name(&client.from).to_string());
+        }
+        let [commits, conflicts, loads] =
+            [client.commits, client.conflicts, client.loads].map(u64::from);
+        row.counts += ActivityCounts { commits, conflicts, loads };
+        row.written_bytes = row.written_bytes.saturating_add(client.written_bytes);
+        row
+    }
 }
 
 impl DurusClientHandler {
@@ -55,6 +92,7 @@ impl DurusClientHandler {
                 duration_ms: for_ms.clamp(1, COUNT_MS_MAX),
                 waiting_requests: Vec::new(),
                 proxy_rows: BTreeMap::new(),
+                client_counts_by_proxy: BTreeMap::new(),
                 waits_by_client: BTreeMap::new(),
                 masters_waits: WaitTally::default(),
             }
@@ -84,28 +122,20 @@ impl DurusClientHandler {
 
     /// Adds the activity in a proxy's ping: the clients of a proxy that follows this node count like the node's own.
     pub fn add_proxy_activity(&mut self, link: LinkId, name: &str, ping: &Ping, cx: &Context) {
+        self.sessions.add_proxy_commit_times(ping, cx.now);
         if let Some(measured) = &ping.measured {
-            self.sessions.add_proxy_commit_latencies(&measured.commits, cx.now);
             milestones::record_milestone(Milestone::Proxied(Box::new(measured.clone())));
         }
         let Some(counting) = &mut self.activity_sampling else { return };
         let Some(counted) = &ping.counted else { return };
-        let (row, clients) = counting.proxy_rows.entry(link).or_default();
-        *clients = ping.clients.min(u32::MAX.into());
-        row.from = Some(format!("proxy {name}"));
-        row.counts += ActivityCounts {
-            commits: counted.commits.into(),
-            conflicts: counted.conflicts.into(),
-            loads: counted.loads.into(),
-        };
-        row.written_bytes = row.written_bytes.saturating_add(counted.written_bytes);
+        counting.client_counts_by_proxy.insert(link, ping.clients.min(u32::MAX.into()));
+        counting.add_proxy_clients(link, name, counted);
         self.sessions.add_proxy_counts(counted);
     }
 
     pub fn name_client(&mut self, client: &NameClient, cx: &Context) {
         let node = cx.control.member(cx.setup.id).map_or(&cx.setup.me.name, |me| &me.name);
-        let name = format!("{} on {node}", client.from);
-        self.sessions.set_client_name(ConnId(client.connection), Some(name));
+        self.sessions.name_client(client, &format!("on {node}"));
     }
 
     /// On the master: counts a wait for the metrics, the status and `ctl top`.
@@ -113,8 +143,7 @@ impl DurusClientHandler {
         milestones::record_turn_wait(wait.kind, wait.added_us);
         let client = name_for_people(&wait.client_name);
         if let Some(run) = &mut self.activity_sampling
-            && (run.waits_by_client.len() < AWAITED_CLIENTS_MAX
-                || run.waits_by_client.contains_key(client))
+            && (run.waits_by_client.len() < CLIENTS_MAX || run.waits_by_client.contains_key(client))
         {
             let (total_us, longest_us) = run.waits_by_client.entry(client.to_owned()).or_default();
             *total_us += wait.added_us;
@@ -159,14 +188,19 @@ impl DurusClientHandler {
             ..NodeActivityReport::default()
         };
         for (conn, client) in activity.counts_by_client {
-            let ClientCounts { commits, conflicts, loads, written_bytes, .. } = client;
+            let ClientCounts { commits, conflicts, loads, written_bytes, from, .. } = client;
             let counts = ActivityCounts { commits, conflicts, loads };
             top.total += counts;
-            // The shell knows the address.
-            top.clients.push(TopClient { connection: conn.0, from: None, counts, written_bytes });
+            top.clients.push(TopClient {
+                connection: conn.0,
+                from,
+                proxy: None,
+                counts,
+                written_bytes,
+            });
         }
-        for (row, clients) in run.proxy_rows.into_values() {
-            top.connected += clients;
+        top.connected += run.client_counts_by_proxy.values().sum::<u64>();
+        for row in run.proxy_rows.into_values() {
             top.total += row.counts;
             top.clients.push(row);
         }
@@ -192,9 +226,7 @@ impl DurusClientHandler {
 
     /// The recent mean latency of commits, for this node's report.
     pub fn commit_latency(&self, cx: &Context) -> Option<CommitLatency> {
-        let (mean_us, at) = self.sessions.mean_commit_latency(cx.now)?;
-        let latency = CommitLatency { mean_us, age_ms: cx.now.since_ms(at) };
-        cx.setup.timing.reports_times.then_some(latency)
+        self.sessions.commit_latency(cx.now).filter(|_| cx.setup.timing.reports_times)
     }
 }
 

@@ -33,6 +33,10 @@ pub struct FollowingProxy {
     recent_outcome_counts: (u64, u64),
     certificate_name_and_expiry: (String, u64),
     default_port_in: String,
+    /// The data members that the proxy reaches.
+    reached: Vec<String>,
+    /// Since when it reaches none of the other data members that run.
+    has_sole_node_since: Option<Now>,
     feed: ProxyFeedSender,
     claimed_position: Option<ProxyClaimedPosition>,
     position_verdict: PositionVerdict,
@@ -64,6 +68,8 @@ impl FollowingProxy {
             recent_outcome_counts: (0, 0),
             certificate_name_and_expiry: Default::default(),
             default_port_in: String::new(),
+            reached: Vec::new(),
+            has_sole_node_since: None,
             feed: ProxyFeedSender::new(link, incarnation, follow),
             claimed_position: claim,
             position_verdict: claim.map_or(PositionVerdict::Proved, |_| PositionVerdict::Pending),
@@ -105,7 +111,7 @@ impl FollowingProxy {
         if self.position_verdict == PositionVerdict::Pending { self.claimed_position } else { None }
     }
 
-    pub fn report(&self) -> ProxyReport {
+    pub fn report(&self, now: Now) -> ProxyReport {
         ProxyReport {
             id: self.proxy_id.0,
             incarnation: self.incarnation,
@@ -117,7 +123,21 @@ impl FollowingProxy {
             certificate_name: self.certificate_name_and_expiry.0.clone(),
             certificate_expires_s: self.certificate_name_and_expiry.1,
             default_port_in: self.default_port_in.clone(),
+            reached: self.reached.clone(),
+            sole_node_ms: self.has_sole_node_since.map_or(0, |since| now.since_ms(since)),
         }
+    }
+
+    /// The time counts only while another node runs, since a proxy needs a moment to reach one that has returned.
+    pub fn note_reached_nodes(&mut self, names: &[String], cx: &Context) {
+        let reached = || cx.control.data_members().filter(|member| names.contains(&member.name));
+        self.reached = reached().map(|member| member.name.clone()).collect();
+        let mut others = cx.control.data_members().filter(|member| member.id != cx.setup.id);
+        let has_sole_node = self.reached.len() == 1
+            && others.any(|member| peers::is_peer_alive(member.id, cx))
+            && !mutant!(ProxyReachIgnored);
+        self.has_sole_node_since =
+            has_sole_node.then(|| self.has_sole_node_since.unwrap_or(cx.now));
     }
 
     pub fn on_ping(&mut self, ping: &Ping) {

@@ -18,6 +18,7 @@ use self::full_disk::check_space_or_pause_appends;
 use self::messages::{
     Append, AppendError, CorruptAppends, parse_append, refuse_append, unmatched_append_reply,
 };
+use crate::milestones::{self, Milestone};
 use crate::node::handlers::role::Role;
 use crate::node::state::{
     Act, Context, Event, HandlerResult, consensus, local_file, peers, refuse, voter,
@@ -107,10 +108,12 @@ impl Role {
             Err(refusal) => return self.on_refusal(refusal, from, &append, cx),
         };
         slave.last_append_number = append.append_number;
+        let old_tip = cx.file.tip().seq;
         match &append.piece {
             Some(piece) => slave.receive_transaction_piece(&append, piece, cx)?,
             None => slave.append_transactions(&append, cx)?,
         }
+        Slave::report_authors(append, old_tip, cx);
         Ok(())
     }
 
@@ -255,6 +258,16 @@ impl Slave {
         }
         cx.emit(Event::Committed);
         outcome
+    }
+
+    /// Tells the shell who has made the transactions that this append has added after `old_tip`.
+    fn report_authors(append: Append, old_tip: Seq, cx: &Context) {
+        let seqs = (append.prev.seq.0 + 1..=cx.file.tip().seq.0).map(Seq);
+        for (seq, author) in seqs.zip(append.authors).filter(|(seq, _)| *seq > old_tip) {
+            if let Ok(Some(meta)) = cx.file.shelf().meta_at(seq) {
+                milestones::record_milestone(Milestone::Authored(meta.commit_id, author));
+            }
+        }
     }
 
     /// Takes the verified, the committed and the acknowledged position from an append. `old_tip`: the end of this

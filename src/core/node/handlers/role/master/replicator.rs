@@ -1,17 +1,20 @@
 //! Appends the transactions of an epoch, and decides which answers of the slaves count as acknowledgements. It commits
 //! nothing itself: `Master` does.
 
+mod authors;
 pub mod missed;
 mod stream;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
 
 use crate::durus::ForwardedCommit;
+use crate::milestones::{self, Milestone};
 use crate::node::state::{Context, HandlerResult, local_file, members, refuse};
 use crate::replication::follower::{AppendAck, FollowerProgress};
 use crate::replication::points::find_newest_common_point;
@@ -30,6 +33,7 @@ pub struct Replicator {
     /// Members that are not voters follow, too, but their acknowledgements do not count.
     followers: BTreeMap<NodeId, FollowerProgress>,
     catch_up_prefetcher: missed::CatchUpPrefetcher,
+    authors: authors::UnsentAuthors,
 }
 
 /// A long transaction that is built and hashed, except for its chain record.
@@ -57,6 +61,7 @@ impl Replicator {
             acks: QuorumAckTracker::new(voters.iter().copied(), start_seq),
             followers: BTreeMap::new(),
             catch_up_prefetcher: missed::CatchUpPrefetcher::default(),
+            authors: authors::UnsentAuthors::default(),
         }
     }
 
@@ -121,6 +126,11 @@ impl Replicator {
             cx.now.wall_us
         };
         let meta = &TxMeta { kind, epoch: self.epoch, seq: tip.seq.next(), time_us, commit_id };
+        let author =
+            commit.as_ref().map_or_default(|it| Bytes::copy_from_slice(it.client_name.as_bytes()));
+        milestones::record_milestone(Milestone::Authored(commit_id, author.clone()));
+        let stored_seq = self.followers.values().map(|slave| slave.durable_tip().seq).min();
+        self.authors.add(meta.seq, author, stored_seq.unwrap_or(meta.seq));
         let built = match prepared {
             Some(PreparedTx::Copied(builder)) if builder.follows(&tip.chain) => {
                 builder.finish(meta)

@@ -23,6 +23,7 @@ pub(super) struct Append {
     pub(super) want_reply: bool,
     pub(super) append_number: u64,
     pub(super) piece: Option<TransactionPiece>,
+    pub(super) authors: Vec<Bytes>,
 }
 
 /// What never happens between correct nodes with sound disks, and is therefore logged.
@@ -60,6 +61,7 @@ pub(super) fn parse_append(append: pb::Append) -> Result<Append, AppendError> {
         transactions: append.transactions,
         want_reply: append.want_reply,
         append_number: append.number,
+        authors: append.authors,
         piece: append.piece.map(|piece| TransactionPiece::decode(*piece)).transpose()?,
     })
 }

@@ -140,6 +140,9 @@ impl Replicator {
             commit: Some(wire::encode_tip(&commit)),
             acknowledged_seq: cx.acknowledged_position.seq().0,
             number: plan.append_number,
+            authors: self
+                .authors
+                .between(prev.seq, piece.as_ref().map_or(upto, |(end, _)| *end).seq),
             piece: piece.map(|(_, piece)| Box::new(piece)),
         };
         cx.send(id, Kind::Append(append));

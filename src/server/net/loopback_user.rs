@@ -18,18 +18,27 @@ const REQUEST_BYTES: u32 = 72;
 const ANSWER_BYTES: usize = 88;
 
 /// The uid of the socket at `client` that is connected to `server`. None if no process has that socket. Blocking.
-pub(super) fn uid_of_tcp_client(client: SocketAddr, server: SocketAddr) -> Option<u32> {
+pub(crate) fn uid_of_tcp_client(client: SocketAddr, server: SocketAddr) -> Option<u32> {
     // Reading the tables takes longer with each socket of the host, so callers that time out and return would multiply
     // the threads that do it. It is only for a sandbox without netlink, or a kernel without `tcp_diag`.
     static TURN: Mutex<()> = Mutex::new(());
-    ask_kernel(client, server).unwrap_or_else(|_| {
+    ask_kernel(client, server).map(|socket| Some(socket?.uid)).unwrap_or_else(|_| {
         let _turn = lock(&TURN);
         search_tables(client, server)
     })
 }
 
+/// A socket of a process on this host.
+pub(crate) struct LocalSocket {
+    pub uid: u32,
+    pub inode: u32,
+}
+
 /// Looks the one socket up through netlink, in constant time.
-fn ask_kernel(client: SocketAddr, server: SocketAddr) -> io::Result<Option<u32>> {
+pub(crate) fn ask_kernel(
+    client: SocketAddr,
+    server: SocketAddr,
+) -> io::Result<Option<LocalSocket>> {
     let padded = |address: SocketAddr| match address.ip().to_canonical() {
         IpAddr::V4(ip) => (u128::from(ip.to_bits()) << 96).to_be_bytes(),
         IpAddr::V6(ip) => ip.octets(),
@@ -67,7 +76,8 @@ fn ask_kernel(client: SocketAddr, server: SocketAddr) -> io::Result<Option<u32>>
     let [.., uid, inode] = answer.as_chunks().0 else { return Ok(None) };
     // In place of a connection that is gone, the kernel may name a listener on the client's port. A socket that its
     // process has closed has no inode, and is listed as root's.
-    Ok((answer[20..24] == ports && *inode != [0; 4]).then(|| u32::from_ne_bytes(*uid)))
+    let [uid, inode] = [*uid, *inode].map(u32::from_ne_bytes);
+    Ok((answer[20..24] == ports && inode != 0).then_some(LocalSocket { uid, inode }))
 }
 
 fn search_tables(client: SocketAddr, server: SocketAddr) -> Option<u32> {
