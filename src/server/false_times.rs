@@ -38,7 +38,8 @@ const SCAN_STEP_BYTES: u64 = 1 << 20;
     time = exact_rfc3339(*wrong_time_us).unwrap_or_default()
 )]
 pub struct UntrustedTimesError {
-    first_seq: u64,
+    /// The last transaction with a trusted time.
+    pub first_seq: u64,
     last_suspect_seq: u64,
     wrong_time_us: u64,
 }
@@ -140,7 +141,8 @@ pub fn check_times_trusted(
     find_untrusted_times(file, len, wanted_us, wall_us()).map_or(Ok(()), Err)
 }
 
-fn find_untrusted_times(
+/// Like `check_times_trusted`, by another clock than this host's.
+pub fn find_untrusted_times(
     file: &Arc<dyn DiskFile>,
     len: u64,
     requested_time_us: u64,

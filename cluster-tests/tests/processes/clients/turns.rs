@@ -80,15 +80,16 @@ fn only_a_rival_waits_for_a_turn_and_the_status_names_the_client() {
     let [mut job, mut rival, mut bystander] = [(); 3].map(|()| StockClient::connect(address));
     bystander.commit("root['own'] = Dict(n=0)");
     begin_long_turn(&mut job, &mut rival);
-    let name = format!("{} on n1", job.run("result = '%s:%d' % c.storage.s.getsockname()"));
+    let address = job.run("result = '%s:%d, ' % c.storage.s.getsockname()");
     std::thread::scope(|scope| {
         let waiting = scope.spawn(|| rival.run("c.abort(); root['hot']['n'] += 1; c.commit()"));
-        cluster.wait_for("the status to name the job", |cluster| {
+        let name = cluster.wait_for("the status to name the job", |cluster| {
             let status = cluster.ctl(&["status"]).json();
             let mut problems = status["problems"].as_array()?.iter();
-            problems.find(|it| it["code"] == "turn_awaited" && it["subject"] == name)?;
+            let name = problems.find(|it| it["code"] == "turn_awaited")?["subject"].as_str()?;
             let metric = "packmaster_turn_wait_seconds_total{turn=\"transaction\"}";
-            cluster.metric(0, metric).filter(|seconds| *seconds >= 1)
+            cluster.metric(0, metric).filter(|seconds| *seconds >= 1)?;
+            name.starts_with(&address).then(|| name.to_owned())
         });
         let top = cluster.ctl(&["top", "--for", "200ms"]).json();
         assert_eq!(top["awaited_clients"][0]["client"], name, "{top}");

@@ -90,6 +90,21 @@ fn a_range_leaves_out_what_a_restore_has_discarded() {
 }
 
 #[test]
+fn a_restore_that_was_taken_back_neither_prevents_an_undo_nor_hides_a_conflict() {
+    let cluster = Builder::default().nodes(1).start();
+    let good = commit(&cluster, "root['a'] = Dict(n=1)");
+    let mistake = commit(&cluster, "root['b'] = Dict(n=1)");
+    let later = commit(&cluster, "root['b']['n'] = 2");
+    for seq in [&good, &later] {
+        cluster.ctl(&["restore", "--at-seq", seq, "--yes"]).done();
+    }
+    refused(&cluster, &mistake, &format!("was changed by seq {later}"));
+    cluster.ctl(&["undo", &mistake, &later]).done();
+    assert_eq!(state(&cluster), "{'a': {'n': 1}}");
+    cluster.finish();
+}
+
+#[test]
 fn a_range_that_has_split_and_merged_the_nodes_of_a_btree_is_taken_back() {
     let cluster = Builder::default().nodes(1).start();
     let tree = "from durus.btree import BNode4, BTree

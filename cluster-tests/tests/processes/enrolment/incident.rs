@@ -210,7 +210,7 @@ fn a_proxy_that_reaches_one_node_fails_the_check_until_the_firewall_opens() {
     let line = hosts.refuses(2, "packmaster status --check", "reaches only n1");
     assert!(!line.contains("survives one"), "{line}");
     let seen = hosts.type_in(APP, "packmaster proxy status");
-    assert_eq!(seen.matches("silent").count() + seen.matches("not connected").count(), 2, "{seen}");
+    assert_eq!(seen.matches(": ready").count(), 1, "{seen}");
     hosts.net.heal();
     wait::until_ok("the check", || hosts.attempt(2, "packmaster status --check"));
 }

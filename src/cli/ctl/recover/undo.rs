@@ -32,8 +32,8 @@ use crate::tools::error_text;
 #[command(after_help = "\
 The objects of the transactions return to their earlier states, in one commit or not at all. Objects that they created \
 become garbage, unless later objects refer to them. A range, a time, a client and a class select whole transactions, \
-and never an undo. The undo is refused if a transaction that stays has changed one of the objects since, if a pack has \
-removed something that they would refer to, or if a BTree could become invalid. Nothing checks whether your \
+and never an undo. The undo is refused if a transaction that stays has left one of the objects with other bytes, if a \
+pack has removed something that they would refer to, or if a BTree could become invalid. Nothing checks whether your \
 application's data is still consistent. This needs the role admin.
 To find numbers and clients: packmaster ctl history --commits --since 2h
 Examples: packmaster ctl undo 1234
@@ -106,7 +106,11 @@ fn check_present_and_commit(
     let changes = commit::find_concurrent_changes(report.plan, &mut session).map_err(unanswered)?;
     if !changes.is_empty() {
         let changes = truncated_list(changes.into_iter());
-        return Err(refused(format!("{} cannot be taken back:{changes}", report.subject())));
+        let advice = "If a client keeps changing these objects, stop it: `packmaster ctl top` shows who writes";
+        return Err(refused(format!(
+            "{} cannot be taken back:{changes}\n{advice}",
+            report.subject()
+        )));
     }
     // Objects that the session has loaded keep their oids. Before the loads, a pack may have freed an oid for reuse.
     if client

@@ -7,6 +7,7 @@ use anyhow::{Context, Result, bail, ensure};
 use packmaster_core::admin::render::shell::{printable, quoted};
 use packmaster_core::shelf::Moment;
 use packmaster_core::types::{CommitId, Seq};
+use packmaster_server::system::wall_us;
 
 use super::timeline::{Commit, Span, Timeline};
 use crate::client::Client;
@@ -36,7 +37,7 @@ pub(super) struct Selection {
     #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     class: Vec<String>,
     /// Leave these transactions or ranges out
-    #[arg(long, value_name = "SEQ,...", value_parser = Seqs::parse, value_delimiter = ',')]
+    #[arg(long, value_name = "SEQ", value_parser = Seqs::parse, value_delimiter = ',', num_args = 1..)]
     except: Vec<Seqs>,
 }
 
@@ -81,8 +82,18 @@ fn has_words(name: &str, words: &str) -> bool {
     })
 }
 
-fn suggest<'a>(names: impl Iterator<Item = &'a str>) -> String {
-    let names = BTreeSet::from_iter(names);
+fn is_class_named(class: &str, name: &str) -> bool {
+    class.strip_suffix(name).is_some_and(|module| module.is_empty() || module.ends_with('.'))
+}
+
+/// The program in a client's name, with its parentheses.
+fn program_in(name: &str) -> Option<&str> {
+    let after_label =
+        name.strip_prefix('"').and_then(|rest| rest.split_once('"')).map_or(name, |(_, rest)| rest);
+    after_label.get(after_label.find('(')?..=after_label.rfind(')')?)
+}
+
+fn suggest(names: &BTreeSet<&str>) -> String {
     let more = if names.len() > SUGGESTED_MAX { "\n  and more" } else { "" };
     String::from_iter(
         names.iter().take(SUGGESTED_MAX).map(|name| format!("\n  {}", printable(name))),
@@ -108,6 +119,7 @@ impl Selection {
             Some(since) => Span {
                 after: Moment::Time(time_us(since).saturating_sub(1)),
                 until: self.until.map(time_us).map(Moment::Time),
+                now_us: client.cluster_time_us().unwrap_or_else(wall_us),
             },
             None => self.span_of_seqs(),
         }
@@ -116,7 +128,7 @@ impl Selection {
     pub fn span_of_seqs(&self) -> Span {
         let first = self.seqs.iter().map(|seqs| *seqs.range().start()).min().unwrap_or(Seq(1));
         let last = self.seqs.iter().map(|seqs| *seqs.range().end()).max();
-        Span { after: Moment::Seq(Seq(first.0 - 1)), until: last.map(Moment::Seq) }
+        Span { after: Moment::Seq(Seq(first.0 - 1)), until: last.map(Moment::Seq), now_us: 0 }
     }
 
     /// `authors_of` is called only to select by client.
@@ -130,40 +142,58 @@ impl Selection {
         if !self.client.is_empty() {
             let authors = authors_of(&Vec::from_iter(commits.iter().map(|commit| commit.id)))?;
             self.require_authors(&commits, &authors)?;
-            let is_meant = |name: &&str| self.client.iter().any(|words| has_words(name, words));
             let names = BTreeSet::from_iter(authors.values().map(|name| &**name));
-            let meant = BTreeSet::from_iter(names.iter().copied().filter(is_meant));
-            ensure!(
-                !meant.is_empty(),
-                "no client of these transactions has such a name. They are:{}",
-                suggest(names.into_iter())
-            );
+            let meant = self.matching(&self.client, &names, has_words, "client")?;
+            self.require_programs(&(&names - &meant), &meant)?;
             commits.retain(|commit| meant.contains(&*authors[&commit.id]));
         }
         if !self.class.is_empty() {
-            let is_named = |class: &str, name: &str| {
-                class
-                    .strip_suffix(name)
-                    .is_some_and(|module| module.is_empty() || module.ends_with('.'))
-            };
             let class_of = |place: &usize| &*timeline.classes[*place].name;
             let classes = BTreeSet::from_iter(
                 commits.iter().flat_map(|it| it.objects.values().map(class_of)),
             );
-            let is_meant = |class: &str| self.class.iter().any(|name| is_named(class, name));
-            commits.retain(|commit| commit.objects.values().map(class_of).any(is_meant));
-            ensure!(
-                !commits.is_empty(),
-                "these transactions have stored only other classes:{}",
-                suggest(classes.into_iter())
-            );
-        }
-        if let Some(Commit { seq, .. }) =
-            commits.iter().find(|commit| timeline.was_ever_discarded(commit))
-        {
-            bail!("seq {seq} was discarded by a restore");
+            let meant = self.matching(&self.class, &classes, is_class_named, "class")?;
+            commits.retain(|commit| {
+                commit.objects.values().any(|place| meant.contains(class_of(place)))
+            });
         }
         Ok(commits.iter().map(|commit| commit.seq).collect())
+    }
+
+    /// The names that fit one of the `wanted` values. A value that fits none is a mistake, unless `--except` may have
+    /// left its transactions out.
+    fn matching<'a>(
+        &self,
+        wanted: &[String],
+        names: &BTreeSet<&'a str>,
+        fits: fn(&str, &str) -> bool,
+        what: &str,
+    ) -> Result<BTreeSet<&'a str>> {
+        let is_meant = |name: &&str| wanted.iter().any(|value| fits(name, value));
+        let meant = BTreeSet::from_iter(names.iter().copied().filter(is_meant));
+        let unused = wanted.iter().find(|value| !meant.iter().any(|name| fits(name, value)));
+        if let Some(value) = unused.filter(|_| meant.is_empty() || self.except.is_empty()) {
+            bail!("no {what} of these transactions fits {value:?}. They have:{}", suggest(names));
+        }
+        Ok(meant)
+    }
+
+    /// A client whose program is unknown may be the one that is meant.
+    fn require_programs(&self, others: &BTreeSet<&str>, meant: &BTreeSet<&str>) -> Result<()> {
+        let is_program = |words: &&String| {
+            meant.iter().any(|name| program_in(name).is_some_and(|it| has_words(it, words)))
+        };
+        let unknown =
+            BTreeSet::from_iter(others.iter().copied().filter(|name| program_in(name).is_none()));
+        if let Some(program) = self.client.iter().find(is_program).filter(|_| !unknown.is_empty()) {
+            bail!(
+                "these clients may be {program:?} too, since their hosts do not tell their programs:{}\n\
+                 Give --client a label, user, address or \"process N\" instead. The program is known for:{}",
+                suggest(&unknown),
+                suggest(meant)
+            );
+        }
+        Ok(())
     }
 
     fn commits_in_ranges<'a>(&self, timeline: &'a Timeline<'_>) -> Result<Vec<&'a Commit>> {
@@ -176,8 +206,17 @@ impl Selection {
                     timeline.commit(*seq).is_some(),
                     "seq {seq} has stored no object: it is the start of an epoch, or a restore has discarded it"
                 );
+                ensure!(!timeline.is_discarded(*seq), "seq {seq} was discarded by a restore");
                 named.insert(*seq);
             }
+        }
+        for range in self.except.iter().map(Seqs::range) {
+            let from = timeline.commits.partition_point(|commit| commit.seq < *range.start());
+            let is_in_span = timeline
+                .commits
+                .get(from)
+                .is_some_and(|it| range.contains(&it.seq) && !it.objects.is_empty());
+            ensure!(is_in_span, "--except {} is not among these transactions", range.start());
         }
         let ranges =
             Vec::from_iter(self.seqs.iter().filter(|seqs| matches!(seqs, Seqs::Range(..))));
@@ -224,7 +263,9 @@ impl Selection {
         timeline: &Timeline<'_>,
     ) -> String {
         let words = seq_words(seqs, timeline);
-        let (Some(first), Some(last)) = (seqs.first(), seqs.last()) else { return String::new() };
+        let (Some(first), Some(last)) = (selected.first(), selected.last()) else {
+            return String::new();
+        };
         if words.len() <= LISTED_MAX || self.seqs.len() > 1 {
             return words.join(" ");
         }
@@ -267,6 +308,24 @@ mod tests {
             ["deploy-4", "deploy", "process 123", "127.0.0", "worker.py", "bad_worker", "app", "ü"]
         {
             assert!(!has_words(name, words), "{words}");
+        }
+    }
+
+    #[test]
+    fn a_program_selects_only_if_every_other_client_has_one() {
+        let meant = BTreeSet::from(["process 7 of user www@app (bad.py) on n1"]);
+        for (words, other, is_refused) in [
+            ("bad.py", "process 8 of user www@app (good.py) on n1", false),
+            ("bad.py", "10.0.0.9:5555 on n1", true),
+            ("bad.py", "\"v2 (new)\" 10.0.0.9:5555 on n1", true),
+            ("process 7", "10.0.0.9:5555 on n1", false),
+        ] {
+            let selection = Selection { client: vec![words.into()], ..Selection::default() };
+            assert_eq!(
+                selection.require_programs(&[other].into(), &meant).is_err(),
+                is_refused,
+                "{other}"
+            );
         }
     }
 

@@ -271,6 +271,10 @@ fn a_long_selection_by_client_is_printed_as_a_range_and_needs_every_author() {
     assert_eq!((selected.len(), plan.conflicts[0].cause), (46, Some(Seq(91))));
     assert_eq!(fixed, "2-94 --client=0 --except 10,20");
     assert_eq!(database.plan(&fixed).unwrap().0, plan.seqs);
+    assert_eq!(database.plan("2-8 --except 4 6").unwrap().2, "2-3 5 7-8");
+    for typo in ["--except 9", "--client 0 --client 2", "--class Nope"] {
+        assert!(database.plan(&format!("2-8 {typo}")).is_err(), "{typo}");
+    }
     let refusal = database.plan("2-100 --client 0").err().unwrap().to_string();
     assert!(refusal.contains("the client of seq 99. It is known for 100-100."), "{refusal}");
 }

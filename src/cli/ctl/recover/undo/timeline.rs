@@ -5,12 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use bytes::Bytes;
 use packmaster_core::admin::listings::top::class_of;
 use packmaster_core::shelf::{Moment, Scan, ScanItem, TxMeta, TxRecordLocation};
 use packmaster_core::types::{CommitId, Oid, Seq, Tip};
-use packmaster_server::false_times;
+use packmaster_server::false_times::find_untrusted_times;
 use packmaster_server::node::admin::restore::commits::EarlierRestoreSeqs;
 use packmaster_server::past_objects::{AskIndex, PastState, finish_with_progress};
 
@@ -23,6 +23,8 @@ use crate::tools::progress_bar_callback;
 pub(super) struct Span {
     pub after: Moment,
     pub until: Option<Moment>,
+    /// The cluster's time, if the states are named by times.
+    pub now_us: u64,
 }
 
 /// A transaction that has stored objects.
@@ -67,8 +69,16 @@ impl<'a> Timeline<'a> {
     /// The first of the `files` has all transactions of the span.
     pub fn read(files: Vec<DataFile>, span: Span, ask_index: AskIndex<'a>) -> Result<Timeline<'a>> {
         for moment in [Some(span.after), span.until].into_iter().flatten() {
-            if let Some(data) = files.iter().rfind(|file| file.has_all_after(moment)) {
-                false_times::check_times_trusted(&data.file, data.len, Some(moment))?;
+            if let Moment::Time(time_us) = moment
+                && let Some(data) = files.iter().rfind(|file| file.has_all_after(moment))
+                && let Some(found) =
+                    find_untrusted_times(&data.file, data.len, time_us, span.now_us)
+            {
+                bail!(
+                    "the commits after seq {} have times from a wrong clock, so select them by their numbers. \
+                     `packmaster ctl history --commits` lists those",
+                    found.first_seq
+                );
             }
         }
         let mut timeline = Timeline {
@@ -173,12 +183,6 @@ impl<'a> Timeline<'a> {
         self.restores.is_commit_discarded(seq)
     }
 
-    /// Whether a restore has discarded this commit, even if another one has brought it back.
-    pub fn was_ever_discarded(&self, commit: &Commit) -> bool {
-        let mut later = self.files[commit.file + 1..].iter().filter_map(|file| file.restore);
-        later.any(|(_, restored)| restored < commit.seq)
-    }
-
     /// The objects whose changes are known.
     pub fn changed_oids(&self) -> impl Iterator<Item = Oid> {
         self.changes.keys().copied()
@@ -220,12 +224,22 @@ impl<'a> Timeline<'a> {
         Ok(self.starts[file].1[&oid])
     }
 
-    /// Whether a pack or a restore has removed the object that had this oid in `file`.
+    /// The file from which the base of this one was taken. For a restore, that need not be the previous one.
+    fn parent_of(&self, file: usize) -> usize {
+        let Some((_, restored)) = self.files[file].restore else { return file - 1 };
+        let has_state =
+            |data: &DataFile| data.restore.map_or(data.cut, |(first, _)| first) <= restored;
+        self.files[..file].iter().rposition(has_state).unwrap_or(0)
+    }
+
+    /// Whether a pack or a restore has removed the object that had this oid in `file`, on the way to the present state.
     pub fn is_removed_after(&mut self, file: usize, oid: Oid) -> Result<bool> {
-        for later in file + 1..self.files.len() {
+        let mut later = self.files.len() - 1;
+        while later > file {
             if self.offset_at_start(later, oid)?.is_none() {
                 return Ok(true);
             }
+            later = self.parent_of(later);
         }
         Ok(false)
     }
