@@ -137,36 +137,31 @@ fn render_report(tops: &[NodeActivityReport], objects: &[TopObject], rows: usize
 
 /// A name comes last, and stays in one line, so that it can be searched for and copied.
 fn render_busiest_clients(tops: &[NodeActivityReport], rows: usize) -> String {
-    let mut clients = Vec::from_iter(
-        tops.iter().flat_map(|top| top.clients.iter().map(move |client| (top, client))),
-    );
-    clients.sort_by_key(|(_, client)| Reverse(client.counts.sum()));
-    let mut table = plain_table();
-    table.set_width(u16::MAX).set_header([
-        "commits",
-        "conflicts",
-        "loads",
-        "written",
-        "busiest clients",
-    ]);
-    for (top, client) in clients.into_iter().take(rows) {
-        let ActivityCounts { commits, conflicts, loads } = client.counts;
-        let [commits, conflicts, loads] =
-            [commits, conflicts, loads].map(|count| count.to_string());
+    // A proxy that changes its node is counted by both.
+    let mut sums: BTreeMap<_, (ActivityCounts, u64)> = BTreeMap::new();
+    for (top, client) in tops.iter().flat_map(|top| top.clients.iter().map(move |it| (top, it))) {
         let from = client.from.as_deref().unwrap_or("other clients");
-        let place = client
-            .proxy
-            .as_ref()
-            .map_or(format!("on {}", top.node), |name| format!("at proxy {name}"));
-        table.add_row([
-            commits,
-            conflicts,
-            loads,
-            bytes(client.written_bytes),
-            printable(&format!("{from} {place}")),
-        ]);
+        let name = match client.proxy.as_deref() {
+            Some(proxy) => {
+                format!("{from} at proxy {}", proxy.split_once(" (").map_or(proxy, |it| it.0))
+            }
+            None => format!("{from} on {}", top.node),
+        };
+        let (counts, written_bytes) = sums.entry((name, client.connection)).or_default();
+        *counts += client.counts;
+        *written_bytes = written_bytes.saturating_add(client.written_bytes);
     }
-    if table.is_empty() { String::new() } else { format!("\n\n{}", table.trim_fmt()) }
+    let mut clients = Vec::from_iter(sums);
+    clients.sort_by_key(|(_, (counts, _))| Reverse(counts.sum()));
+    let lines = clients.into_iter().take(rows).map(|((name, _), (counts, written_bytes))| {
+        let (ActivityCounts { commits, conflicts, loads }, written) =
+            (counts, bytes(written_bytes));
+        format!("\n{commits:>8} {conflicts:>10} {loads:>8} {written:>10}  {}", printable(&name))
+    });
+    match String::from_iter(lines) {
+        lines if lines.is_empty() => lines,
+        lines => format!("\n\n commits  conflicts    loads    written  busiest clients{lines}"),
+    }
 }
 
 /// The clients that have waited, and for what. Returns an empty text if there are none.

@@ -13,6 +13,7 @@ use crate::admin::listings::top::{
     TopObject, WaitingClient, class_of,
 };
 use crate::admin::{data_reply, refusal};
+use crate::delays::NODE_SILENT_MS;
 use crate::durus::TurnWait;
 use crate::durus::activity::{ActivityCounters, ClientCounts};
 use crate::durus::waits::{Wait, WaitCause, WaitTally, decode_client_name};
@@ -40,7 +41,8 @@ pub(super) struct ActivitySamplingRun {
     waiting_requests: Vec<(u64, u64)>,
     /// The clients of proxies, by their links and connections. Connection 0 has what a proxy has not listed.
     proxy_rows: BTreeMap<(LinkId, u64), TopClient>,
-    client_counts_by_proxy: BTreeMap<LinkId, u64>,
+    /// The number of each proxy's clients, and when it has reported that. It may follow another node by now.
+    client_counts_by_proxy: BTreeMap<LinkId, (u64, Now)>,
     /// By name: the sum of the waits for a client's turns, and the longest one, in microseconds.
     waits_by_client: BTreeMap<String, (u64, u64)>,
     masters_waits: WaitTally,
@@ -128,7 +130,7 @@ impl DurusClientHandler {
         }
         let Some(counting) = &mut self.activity_sampling else { return };
         let Some(counted) = &ping.counted else { return };
-        counting.client_counts_by_proxy.insert(link, ping.clients.min(u32::MAX.into()));
+        counting.client_counts_by_proxy.insert(link, (ping.clients.min(u32::MAX.into()), cx.now));
         counting.add_proxy_clients(link, name, counted);
         self.sessions.add_proxy_counts(counted);
     }
@@ -199,7 +201,11 @@ impl DurusClientHandler {
                 written_bytes,
             });
         }
-        top.connected += run.client_counts_by_proxy.values().sum::<u64>();
+        let following = run
+            .client_counts_by_proxy
+            .values()
+            .filter(|(_, at)| cx.now.since_ms(*at) < NODE_SILENT_MS);
+        top.connected += following.map(|(clients, _)| clients).sum::<u64>();
         for row in run.proxy_rows.into_values() {
             top.total += row.counts;
             top.clients.push(row);
