@@ -13,7 +13,7 @@ from shape import shape
 
 STORIES = {
     story.__name__: story
-    for story in (stories.readme, stories.operate, stories.backup, stories.disks, stories.salvage)
+    for story in (stories.readme, stories.operate, stories.backup, stories.incident, stories.disks, stories.salvage)
 }
 
 

@@ -52,7 +52,7 @@ def operate(shop: Cluster) -> None:
 
 
 def backup(shop: Cluster) -> None:
-    """Copies, and the ways back from a wrong transaction."""
+    """Copies, and a restore."""
     shop.create()
     shop.db1.run(f"packmaster ctl config set archive.url {ARCHIVE}")
     for action in ("order", "clear_prices", "order"):
@@ -65,17 +65,27 @@ def backup(shop: Cluster) -> None:
     shop.record("backup", shop.db1, "packmaster ctl backup /backup --keep 7")
     shop.db1.run("cp /backup/*.durus backup.durus")
     shop.record("verify-backup", shop.db1, "packmaster shelf verify --restore-check backup.durus")
-    shop.record("commits", shop.db1, "packmaster ctl history --commits --since 2h")
-    for name, line in {
-        "undo-dry-run": f"packmaster ctl undo {newest - 1} --dry-run",
-        "undo": f"packmaster ctl undo {newest - 1}",
-        "restore": f"packmaster ctl restore --at-seq {newest - 2} --yes",
-    }.items():
-        shop.wait_healthy()
-        shop.record_with_command(name, shop.db1, line)
+    shop.wait_healthy()
+    shop.record_with_command("restore", shop.db1, f"packmaster ctl restore --at-seq {newest - 2} --yes")
     shop.db1.run("mkdir staging; packmaster ctl backup staging/shop.durus")
     staging = Job(shop.db1, "packmaster serve --file staging/shop.durus --port 2980")
     shop.samples["staging"] = staging.wait_for_text("Ready")
+
+
+def incident(shop: Cluster) -> None:
+    """A bad worker writes among good ones, and is found and undone."""
+    shop.create()
+    shop.app.run("python shop.py add_products")
+    good, bad = Job(shop.app, "python orders.py"), Job(shop.app, "python reprice.py")
+    shop.record("top", shop.db1, "packmaster ctl top --for 10s | sed '/^ by /,$d'")
+    assert bad.process.wait() == 0
+    shop.app.run("python shop.py restock")
+    shop.record("commits", shop.db1, "packmaster ctl history --commits | grep -m 3 -e SEQ -e reprice.py")
+    line = "packmaster ctl undo --since 10min --client reprice.py --dry-run"
+    refusal = shop.record("undo-conflict", shop.db1, f"! {line}")
+    shop.record_with_command("undo", shop.db1, refusal.splitlines()[-1].strip())
+    assert good.stop() == 0
+    shop.app.run("python shop.py check_prices")
 
 
 def disks(shop: Cluster) -> None:

@@ -32,6 +32,24 @@ def clear_prices() -> None:
     connection.commit()
 
 
+def add_products() -> None:
+    connection = Connection(ClientStorage())
+    names = ["tea", "coffee", "cocoa", "mate"]
+    connection.root["products"] = PersistentDict((name, PersistentDict(price=8, stock=100)) for name in names)
+    connection.commit()
+
+
+def restock() -> None:
+    connection = Connection(ClientStorage())
+    connection.root["products"]["mate"]["stock"] += 50
+    connection.commit()
+
+
+def check_prices() -> None:
+    products = Connection(ClientStorage()).root["products"].values()
+    assert [(it["price"], it["stock"]) for it in products] == [(8, 100), (8, 100), (8, 100), (2, 150)]
+
+
 def change_terms() -> None:
     """Stores a record that spans several blocks of the file."""
     connection = Connection(ClientStorage())
