@@ -39,6 +39,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         .boxed(".packmaster.admin.ArchiveTurn.foreign_end")
         .boxed(".packmaster.admin.AdminReply.list_lag")
         .boxed(".packmaster.admin.ArchiveTurn.outrun")
+        .boxed(".packmaster.admin.ArchiveTurn.report")
         .boxed(".packmaster.admin.ArchiveTurn.stored")
         .boxed(".packmaster.admin.ArchiveTurn.backup_attempts")
         .boxed(".packmaster.admin.ArchiveTurn.refused_backup")

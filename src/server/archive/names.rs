@@ -188,6 +188,7 @@ impl Piece {
         }
     }
 
+    #[expect(clippy::len_without_is_empty, reason = "a length in bytes")]
     pub fn len(&self) -> u64 {
         self.to - self.from
     }

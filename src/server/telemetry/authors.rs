@@ -245,8 +245,9 @@ mod tests {
     fn the_files_are_bounded_and_keep_the_newest_commits() {
         let directory = tempfile::tempdir().unwrap();
         let log = AuthorLog::new(directory.path().into());
-        let name =
-            |count: u64| if count % 2 == 0 { "regular".into() } else { format!("{count:0>700}") };
+        let name = |count: u64| {
+            if count.is_multiple_of(2) { "regular".into() } else { format!("{count:0>700}") }
+        };
         for count in 0..120_000 {
             log.add(id(count), name(count).as_bytes());
             if count % 1000 == 0 {

@@ -191,7 +191,10 @@ impl World {
             let (url_changed, generation) = (orders.url_changed, *archived);
             ArchiveReport { url_changed, generation, error, ..Default::default() }
         });
-        let verb = Some(Verb::ArchiveTurn(ArchiveTurn { report, ..Default::default() }));
+        let verb = Some(Verb::ArchiveTurn(ArchiveTurn {
+            report: report.map(Box::new),
+            ..Default::default()
+        }));
         self.put(
             node,
             Input::Admin {

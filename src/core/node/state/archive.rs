@@ -180,7 +180,7 @@ pub fn answer(request: &AdminRequest, cx: &mut Context) -> Option<AdminReply> {
         let report = ArchiveReport { generation, seq, error: String::new(), ..*stored };
         cx.archive.report = Some((report, cx.now));
     }
-    if let Some(report) = turn.report.clone() {
+    if let Some(report) = turn.report.as_deref().cloned() {
         let gap_found_wall_us = match furthest_archive_report(cx) {
             _ if report.gap.is_empty() => 0,
             Some(known) if known.gap == report.gap => known.gap_found_wall_us,

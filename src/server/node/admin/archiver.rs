@@ -175,7 +175,7 @@ fn follow_orders_from_core(core: &CoreClient, node: &OwnNode, log: &Logger) {
         let foreign_end = term.as_ref().and_then(|term| *lock(&term.foreign_end));
         let found = mount.last_result();
         let turn = ArchiveTurn {
-            report,
+            report: report.map(Box::new),
             stored: stored.clone().map(Box::new),
             is_unseen: found.is_archive_invisible_here,
             directory: found.directory_access,
