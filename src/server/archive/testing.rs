@@ -380,6 +380,10 @@ impl Standby {
         *self = Standby::start(disk, store, retired, self.writer.piece_bytes, rebase);
     }
 
+    pub fn set_piece_bytes(&mut self, bytes: u64) {
+        self.writer.piece_bytes = bytes;
+    }
+
     /// Updates the replica from `source`, and prepares the next `archive`. Returns false if the replica has diverged.
     pub fn follow(&mut self, source: &SharedSource, now_us: u64) -> bool {
         let up_to_date_at = Some(UpToDateAt { instant: Instant::now(), wall_us: now_us });

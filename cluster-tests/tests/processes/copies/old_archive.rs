@@ -101,8 +101,10 @@ fn the_lost_last_pieces_of_a_large_folder_are_mended_without_a_full_listing() {
 }
 
 #[test]
-fn the_lost_head_and_last_pieces_of_a_large_folder_are_mended() {
-    finish_when_whole(start_after_loss(|keys| &keys[READABLE_PIECES - 120..]));
+fn the_lost_head_and_last_pieces_of_a_large_folder_are_mended_without_a_full_listing() {
+    let site = start_after_loss(|keys| &keys[READABLE_PIECES - 120..]);
+    commit_and_expect_early_upload(&site, "a start", 2);
+    finish_when_whole(site);
 }
 
 #[test]

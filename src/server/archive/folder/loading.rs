@@ -33,6 +33,12 @@ impl Folder {
         if self.loaded == Loaded::Nothing { self.load(Loaded::End) } else { Ok(()) }
     }
 
+    /// Lists the pieces from the one that has `offset` on. The row may then end earlier, at a gap.
+    pub fn load_from(&mut self, offset: u64) -> Result<()> {
+        let start = start_of_last_pieces(&self.store, &self.name, Some(offset + 1))?;
+        self.find_row(Vec::new(), start, self.list_pieces(start.offset))
+    }
+
     /// Whether listing the folder costs more than a page.
     pub fn is_large(&self) -> bool {
         self.loaded == Loaded::End || self.listed_count > PAGE_PIECES

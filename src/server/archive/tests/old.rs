@@ -61,6 +61,21 @@ fn a_lost_end_is_mended_by_the_next_update() {
 }
 
 #[test]
+fn an_end_that_is_lost_within_a_transaction_costs_only_the_pages_of_that() {
+    let mut site = Site::old(Flavor::Cluster);
+    site.standby.set_piece_bytes(64);
+    site.now_us += 10;
+    site.database.commit(site.now_us, 64 * 50);
+    site.standby.run(&site.database.source(2), site.now_us).unwrap();
+    let keys = site.keys();
+    site.remove(&keys[keys.len() - 4..]);
+    site.standby.restart(false);
+    let pages = site.pages_of_update();
+    assert!(pages <= PAGES_OF_UPDATE_MAX + 12, "{pages} pages");
+    assert_eq!(site.value(None), Ok(site.now_us));
+}
+
+#[test]
 fn a_gap_is_mended_after_an_audit_and_only_once() {
     let mut site = Site::old(Flavor::Cluster);
     assert!(!site.standby.audit());

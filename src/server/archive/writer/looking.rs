@@ -152,8 +152,8 @@ impl Writer {
         }))
     }
 
-    /// Returns the offset up to which `file` was compared with `newest` before. If no chain stands for the bytes
-    /// between that and the listed end, lists the whole folder.
+    /// Returns the offset up to which `file` was compared with `newest` before. Lists the later pieces for which no
+    /// hash stands.
     pub(super) fn load_uncompared_pieces(
         &self,
         newest: &mut Folder,
@@ -171,10 +171,21 @@ impl Writer {
                 compared_to = piece.from;
             }
         }
-        let chain_end = newest.last_known_piece().1.covering_chain().map_or(0, |tip| tip.offset);
-        if *file.base == newest.name.base && compared_to.max(chain_end) < newest.row_start() {
-            newest.load_whole()?;
+        while *file.base == newest.name.base
+            && let unproved_from = compared_to.max(end_of_hashed_bytes(newest))
+            && unproved_from < newest.row_start()
+        {
+            newest.load_from(unproved_from)?;
         }
         Ok(compared_to)
+    }
+}
+
+/// The folder's name has the hash of the base, and a chain stands for all bytes before it.
+fn end_of_hashed_bytes(folder: &Folder) -> u64 {
+    let summary = folder.last_known_piece().1;
+    match summary.state {
+        None => folder.end(),
+        Some(_) => summary.covering_chain().map_or(0, |tip| tip.offset),
     }
 }
