@@ -95,6 +95,7 @@ messages!(
     control::Quarantine,
     control::Replacements,
     control::UnseenTail,
+    control::FormerName,
     control::RaftRecord,
     control::ReleasedFile,
     control::Seen,

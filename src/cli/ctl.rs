@@ -179,6 +179,16 @@ impl CtlOutput {
     fn from_message(text: String) -> CtlOutput {
         CtlOutput { json: json!({"outcome": "done", "message": text}), text, exit_code: 0 }
     }
+
+    /// Every command that can change something says whether it has.
+    fn changed(mut self, has_changed: bool) -> CtlOutput {
+        self.json["changed"] = has_changed.into();
+        self
+    }
+
+    fn has_changed(&self) -> bool {
+        self.json["changed"] == true
+    }
 }
 
 /// Runs the command, prints the result and returns the exit status.
@@ -267,7 +277,8 @@ fn fail(failure: &Failure, output: OutputFormat) -> ExitCode {
     errln!("packmaster ctl: {failure}");
     if output == OutputFormat::Json {
         let message = failure.to_string();
-        print(&json!({"outcome": failure.outcome_name(), "message": message}).to_string());
+        let outcome = failure.outcome_name();
+        print(&json!({"outcome": outcome, "changed": null, "message": message}).to_string());
     }
     ExitCode::from(failure.code())
 }
@@ -281,11 +292,11 @@ fn fail_check(why: &dyn std::fmt::Display, output: OutputFormat) -> ExitCode {
     fail(&Failure::Unreachable(why), output)
 }
 
-/// The answer of a command that only reports success.
+/// The answer of a change that only reports success.
 fn success_output(reply: AdminReply) -> CtlOutput {
     let data = serde_json::from_slice(&reply.json).unwrap_or(serde_json::Value::Null);
     let json = json!({"outcome": "done", "message": reply.message, "data": data});
-    CtlOutput { text: reply.message, json, exit_code: 0 }
+    CtlOutput { text: reply.message, json, exit_code: 0 }.changed(!reply.is_unchanged)
 }
 
 #[cfg(test)]

@@ -64,6 +64,11 @@ pub fn done_reply(id: u64, message: String, json: Vec<u8>) -> AdminReply {
     AdminReply { id, outcome, message, json: json.into(), ..AdminReply::default() }
 }
 
+/// The answer to a request for a state that holds already.
+pub fn unchanged_reply(id: u64, message: impl Into<String>) -> AdminReply {
+    AdminReply { is_unchanged: true, ..done_reply(id, message.into(), Vec::new()) }
+}
+
 /// The answer to a request that failed, with the reason and the remedy.
 pub fn refusal(id: u64, message: impl Into<String>) -> AdminReply {
     let outcome = Outcome::Refused.into();

@@ -51,6 +51,7 @@ mod apply;
 mod archiver;
 mod codec;
 mod decision_kind;
+mod former_names;
 pub(crate) mod legacy;
 mod levels;
 mod losses;

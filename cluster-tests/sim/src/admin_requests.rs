@@ -122,7 +122,7 @@ impl AdminRequests {
             self.refused.insert(reply.id);
         }
         // Nothing is decided if the requested state existed already.
-        let done = reply.outcome() == Outcome::Done && !reply.message.contains("already");
+        let done = reply.outcome() == Outcome::Done && !reply.is_unchanged;
         if done {
             self.done.insert(reply.id);
         }

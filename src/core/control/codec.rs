@@ -10,6 +10,7 @@ use packmaster_proto::{control as pb, replication};
 use prost::Message;
 
 use super::apply::{COUNTER_MAX, EPOCH_MAX};
+use super::former_names::FORMER_NAMES_MAX;
 use super::levels::{COMMAND_LEVEL, INSTALL_NEWER};
 use super::losses::{LOSSES_MAX, REMEMBERED_EPOCHS_MAX, decode_lost_tail, encode_lost_tail};
 use super::state::{
@@ -115,6 +116,7 @@ impl State {
             command_level: self.highest_command_level,
             packs_on_low_space_by_default: self.packs_on_low_space_by_default,
             replacements: Some(self.disk_replacements.clone()),
+            former_names: self.former_names.clone(),
             restores: Some(self.restores.clone())
                 .filter(|restores| *restores != Default::default()),
             archiver: Some(self.archiver).filter(|archiver| archiver.index != 0),
@@ -217,6 +219,7 @@ pub(crate) fn decode_fields(state: pb::ControlState) -> Result<State, InvalidFie
         highest_command_level: state.command_level,
         packs_on_low_space_by_default: state.packs_on_low_space_by_default,
         disk_replacements: state.replacements.unwrap_or_default(),
+        former_names: state.former_names,
         restores: state.restores.unwrap_or_default(),
         archiver: state.archiver.unwrap_or_default(),
         rescue_ids: rescues.collect::<Result<_, _>>()?,
@@ -238,6 +241,9 @@ fn complete_legacy_state(state: &mut State, has_replacements: bool) {
     if !has_replacements {
         state.disk_replacements = state.derive_disk_replacements();
     }
+    if state.former_names.is_empty() {
+        state.derive_former_names();
+    }
     // States of older versions have only the promises of the newest election.
     state.record_election_promises();
 }
@@ -258,6 +264,7 @@ fn check_state_invariants(state: &State) -> Result<(), InvalidField> {
     let few = state.lost_tails.len().max(state.unseen_tails.len()) <= LOSSES_MAX
         && state.alone_masters.len().max(state.epoch_ends.len()) <= REMEMBERED_EPOCHS_MAX;
     must(few, "there are more losses, or epochs with possible losses, than may be kept")?;
+    must(state.former_names.len() <= FORMER_NAMES_MAX, "there are more names than may be kept")?;
     let restoring = state.restoring().map(|restore| restore.generation);
     let is_pack =
         restoring.is_none() || restoring == state.pack.as_ref().map(|pack| pack.generation.0);

@@ -205,6 +205,9 @@ impl State {
             refuse_if(is_taken, || format!("another member has the name {}", member.name))?;
         }
         let why = with_reason(&format!("{name}: {changes}"), &set.reason);
+        if member.name != *name {
+            self.record_former_name(name.clone(), node);
+        }
         self.members.insert(node, member);
         self.last_member_change_index = self.applied_index;
         self.add_history(at, DecisionKind::MemberSet, Some(node), &set.asked_by, &why);

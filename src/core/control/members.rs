@@ -197,6 +197,7 @@ impl State {
                 why = self.with_possible_loss(why, node);
                 self.give_up_unseen_tails(at, node);
                 self.members.remove(&node);
+                self.record_former_name(name, node);
                 self.leaving_members.remove(&node);
                 self.promises.remove(&node);
                 self.outvoted_builds.remove(&node);

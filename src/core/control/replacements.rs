@@ -20,6 +20,10 @@ impl State {
         &self.disk_replacements
     }
 
+    pub(crate) fn has_replaced_disk_of(&self, node: NodeId) -> bool {
+        self.disk_replacements.disks.iter().any(|disk| disk.node == node.0)
+    }
+
     /// Gives a member another disk, and records the former disk under the command that is being applied.
     pub(super) fn replace_disk(&mut self, node: NodeId, disk: [u8; 16]) {
         let member = self.members.get_mut(&node).expect("the caller has checked that");

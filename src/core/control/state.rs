@@ -408,6 +408,8 @@ pub struct State {
     pub(super) rescue_ids: Vec<[u8; 16]>,
     /// The former disks of the members (see `replacements`).
     pub(super) disk_replacements: packmaster_proto::control::Replacements,
+    /// Oldest first (see `former_names`).
+    pub(super) former_names: Vec<packmaster_proto::control::FormerName>,
     pub(super) restores: packmaster_proto::control::Restores,
     pub(super) archiver: packmaster_proto::control::Archiver,
     /// The default of the setting `pack.on_low_space`, which the first fence decides. A rescue keeps it.

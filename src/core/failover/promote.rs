@@ -19,7 +19,10 @@ pub fn may_promote(view: &ControllerView<'_>, target: NodeId, force: bool) -> Re
         ElectionPhase::Elected { .. } => {}
     }
     if view.state.master().is_some_and(|(master, _)| master == target) && view.state.is_open() {
-        return Err(format!("{name} is already the master").into());
+        let why = format!(
+            "{name} is master, but does not serve, or is handing over: see `packmaster ctl status`"
+        );
+        return Err(why.into());
     }
     let Some(beat) = view.live_heartbeat(target) else {
         return Err(format!(

@@ -475,7 +475,7 @@ impl Core {
             Handler::Scrub => {
                 admin::reply(id, self.scrub.on_verify_request(self.generations.is_rebasing(), cx))
             }
-            Handler::WayBack => admin::reply(id, Ok(way_back::release_pre_restore_files(cx))),
+            Handler::WayBack => way_back::release_pre_restore_files(id, cx),
             Handler::Archive => {
                 archive::answer(&message, cx).expect("the request is about the archive")
             }

@@ -272,13 +272,16 @@ impl EnrolmentLedger {
         was_open
     }
 
-    /// Revokes all certificates and open invitations with this name. Returns whether there was one.
-    pub fn revoke_by_name(&mut self, name: &str, now_s: u64) -> bool {
+    /// Revokes all certificates and open invitations with this name. Returns whether one was still valid, and None if
+    /// the name is unknown.
+    pub fn revoke_by_name(&mut self, name: &str, now_s: u64) -> Option<bool> {
         let owned = self.issued.iter().filter(|(_, owner)| *owner == name);
         let serials = Vec::from_iter(owned.map(|(serial, _)| serial.clone()));
-        let is_known = self.withdraw_open_invitations(name, now_s) || !serials.is_empty();
+        let is_known = !serials.is_empty() || self.invitations.iter().any(|it| it.name == name);
+        let was_valid = self.withdraw_open_invitations(name, now_s)
+            || serials.iter().any(|serial| !self.revoked_serials.contains(serial));
         self.revoked_serials.extend(serials);
-        is_known
+        is_known.then_some(was_valid)
     }
 
     /// Whether the certificate that this member is last known to have used is revoked.

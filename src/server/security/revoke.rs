@@ -180,12 +180,13 @@ impl Authority {
 }
 
 /// Revokes the certificates of a removed member, if the CA in `directory` has issued one of these `serials`, which are
-/// those of the cluster's nodes. Returns the file of the new list; None if the directory has no such CA.
+/// those of the cluster's nodes. Returns the file of the list, and whether it has grown; None if the directory has no
+/// such CA.
 pub fn revoke_removed_member(
     directory: &Path,
     member: &str,
     serials: &[String],
-) -> Result<Option<PathBuf>> {
+) -> Result<Option<(PathBuf, bool)>> {
     let issued = certificates(&directory.join(ISSUED_CERTS_FILE)).unwrap_or_default();
     let has_node_serial =
         |certificate| serial_hex(certificate).is_some_and(|serial| serials.contains(&serial));
@@ -195,8 +196,8 @@ pub fn revoke_removed_member(
     let file = super::owner_pem_paths(directory, super::Role::Node, member).cert;
     let mut owner = CertificateSubject::find(directory, &file.to_string_lossy())?;
     owner.single_certificate = None;
-    Authority::open(directory)?.revoke(&owner)?;
-    Ok(Some(directory.join(CRL_FILE_NAME)))
+    let count = Authority::open(directory)?.revoke(&owner)?;
+    Ok(Some((directory.join(CRL_FILE_NAME), count > 0)))
 }
 
 /// Revokes the certificate of a replaced disk, if the CA in `directory` has issued one with this serial number. Returns

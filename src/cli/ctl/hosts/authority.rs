@@ -6,11 +6,11 @@ use packmaster_core::admin::render::shell::quoted;
 use packmaster_core::admin::status::authority::{AuthorityStatus, running_holders};
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::entry::order::Kind;
-use packmaster_proto::entry::{List, Order, Replace};
+use packmaster_proto::entry::{Order, Replace};
 use packmaster_server::enrolment::ledger::{InvitationRow, RenewableProxies};
 use packmaster_server::errln;
 
-use super::invite::{send, send_order_of_kind};
+use super::invite::{fetch_invitations, send};
 use crate::client::{Client, Failure, not_understood, refused, unknown_outcome};
 use crate::ctl::{CtlOutput, POLL_INTERVAL};
 
@@ -56,7 +56,8 @@ struct Replacement {
 /// Replaces the CA. Waits for completion, unless members need a new invitation.
 fn replace_ca(client: &Client, force: bool) -> Result<Replacement, Failure> {
     let mut authority = fetch_authority_status(client)?;
-    let open = fetch_open_invitations(client)?;
+    let mut open = fetch_invitations(client)?;
+    open.retain(InvitationRow::is_open);
     let answer =
         send(client, Order { kind: Some(Kind::Replace(Replace {})), force, ..Order::default() })?;
     let left_behind: Vec<String> = serde_json::from_value(answer).map_err(not_understood)?;
@@ -108,13 +109,6 @@ fn replace_ca(client: &Client, force: bool) -> Result<Replacement, Failure> {
     Ok(Replacement { authority, members_to_reinvite: left_behind, withdrawn_invitations })
 }
 
-fn fetch_open_invitations(client: &Client) -> Result<Vec<InvitationRow>, Failure> {
-    let json = send_order_of_kind(client, Kind::List(List {}))?;
-    let mut all: Vec<InvitationRow> = serde_json::from_value(json).map_err(not_understood)?;
-    all.retain(|invitation| invitation.is_open());
-    Ok(all)
-}
-
 pub(super) fn copy_ca_key_to(client: &Client, name: &String) -> Result<(), Failure> {
     send(client, Order { copy_key_to: name.clone(), ..Order::default() })?;
     let began = Instant::now();
@@ -141,12 +135,12 @@ fn declare_destroyed(client: &Client, name: &String) -> Result<(), Failure> {
 
 fn revoke_certificates(client: &Client, name: &str, force: bool) -> Result<CtlOutput, Failure> {
     let has_key = running_holders(&client.status()?).next().is_some();
-    send(client, Order { revoke: name.to_owned(), force, ..Order::default() })?;
+    let answer = send(client, Order { revoke: name.to_owned(), force, ..Order::default() })?;
     let when =
         if has_key { "within a minute" } else { "only when a member with the CA key runs again" };
     let text =
         format!("All certificates of {} are revoked. The nodes refuse them {when}.", quoted(name));
-    Ok(CtlOutput::from_message(text))
+    Ok(CtlOutput::from_message(text).changed(answer != false))
 }
 
 pub(in crate::ctl) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
@@ -154,11 +148,14 @@ pub(in crate::ctl) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Fai
     if let Some(name) = &args.revoke {
         return revoke_certificates(client, name, args.force);
     }
-    if let Some(name) = &args.copy_to {
+    let mut has_changed = args.replace;
+    if let Some(name) = args.copy_to.as_ref().filter(|name| !authority.holders.contains(name)) {
         copy_ca_key_to(client, name)?;
         authority = fetch_authority_status(client)?;
+        has_changed = true;
     }
     if let Some(name) = &args.destroyed {
+        has_changed = authority.former_holders.contains(name);
         declare_destroyed(client, name)?;
         authority = fetch_authority_status(client)?;
     }
@@ -201,7 +198,7 @@ pub(in crate::ctl) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Fai
     if let Some(names) = withdrawn {
         json["withdrawn_invitations"] = names.into();
     }
-    Ok(CtlOutput { text, json, exit_code: 0 })
+    Ok(CtlOutput { text, json, exit_code: 0 }.changed(has_changed))
 }
 
 fn add_renewable_proxies(client: &Client, text: &mut String, json: &mut serde_json::Value) {

@@ -95,7 +95,7 @@ pub(in crate::ctl) fn run(
     };
     let failure =
         |error: anyhow::Error| error.downcast().unwrap_or_else(|other| refused(error_text(&other)));
-    done.map(CtlOutput::from_message).map_err(failure)
+    done.map_err(failure)
 }
 
 fn shown(home: &EnrolmentDirectory) -> String {
@@ -119,16 +119,17 @@ fn make_new_database(
     home: &EnrolmentDirectory,
     is_from_another_host: bool,
     deadline: Instant,
-) -> Result<String> {
+) -> Result<CtlOutput> {
     let path = shown(home);
     let records = Records::read(home);
     let original = records.recorded_original();
     if !records.is_new_database_ordered {
         let anyway = command_line_with_flag("--from-another-host");
         if records.answer() == Some(Answer::NewDatabase) && !is_from_another_host {
-            return Ok(format!(
+            let text = format!(
                 "{path} is a database of its own already. Only if it was copied from another host since: {anyway}"
-            ));
+            );
+            return Ok(CtlOutput::from_message(text).changed(false));
         }
         ensure!(home.is_node(), "a second proxy needs an invitation: packmaster invite --proxy");
         ensure!(
@@ -169,7 +170,7 @@ fn make_new_database(
             wait_until(deadline, "the node has not restarted", is_done)?;
         }
     }
-    Ok(text)
+    Ok(CtlOutput::from_message(text).changed(true))
 }
 
 fn what_is_dropped(home: &EnrolmentDirectory) -> String {
@@ -184,7 +185,7 @@ fn what_is_dropped(home: &EnrolmentDirectory) -> String {
         + " The proxies of the original cannot use it: `packmaster invite --proxy` adds a new one."
 }
 
-fn take_back_archive(client: &Client, deadline: Instant) -> Result<String> {
+fn take_back_archive(client: &Client, deadline: Instant) -> Result<CtlOutput> {
     let status = client.status()?;
     if let Some(copy) = status.problems.iter().find(|problem| problem.code == DIRECTORY_COPIED_CODE)
     {
@@ -192,7 +193,7 @@ fn take_back_archive(client: &Client, deadline: Instant) -> Result<String> {
     }
     let url = status.backups.archive.context("this database has no archive")?.url;
     let began = Instant::now();
-    client.change(admin_request::Verb::TakeBackArchive(TakeBackArchive {}))?;
+    let reply = client.change(admin_request::Verb::TakeBackArchive(TakeBackArchive {}))?;
     let is_written = || {
         let Ok(status) = client.status() else { return false };
         let is_failing = status.problems.iter().any(|problem| problem.code == "archive_failing");
@@ -202,5 +203,6 @@ fn take_back_archive(client: &Client, deadline: Instant) -> Result<String> {
             .is_some_and(|behind| behind <= archive.every_seconds + began.elapsed().as_secs_f64())
     };
     wait_until(deadline, "the archive is not up to date", is_written)?;
-    Ok(format!("The archive {} has the newest state of this database.", quoted(&url)))
+    let text = format!("The archive {} has the newest state of this database.", quoted(&url));
+    Ok(CtlOutput::from_message(text).changed(!reply.is_unchanged))
 }

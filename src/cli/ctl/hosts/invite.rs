@@ -13,7 +13,7 @@ use packmaster_server::enrolment::token::certified_role;
 use packmaster_server::{errln, terminal};
 use serde_json::Value;
 
-use crate::client::{Client, Failure, refused};
+use crate::client::{Client, Failure, not_understood, refused};
 use crate::ctl::CtlOutput;
 use crate::tools::borderless_table;
 
@@ -109,9 +109,12 @@ pub(in crate::ctl) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Fai
         return list_invitations(client);
     }
     if let Some(name) = &args.withdraw {
+        let is_open = |row: &InvitationRow| row.name == *name && row.is_open();
+        let was_open = fetch_invitations(client)?.iter().any(is_open);
         send_order_of_kind(client, Kind::Withdraw(name.clone()))?;
-        let text = format!("the invitation for {} is withdrawn", quoted(name));
-        return Ok(CtlOutput::from_message(text));
+        let state = if was_open { "is withdrawn" } else { "has expired, or was withdrawn already" };
+        let text = format!("the invitation for {} {state}", quoted(name));
+        return Ok(CtlOutput::from_message(text).changed(was_open));
     }
     let invite = Invite {
         role: args.invited_role().into(),
@@ -131,7 +134,7 @@ pub(in crate::ctl) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Fai
     );
     let text = format!("packmaster join {token}");
     json["command"] = text.clone().into();
-    Ok(CtlOutput { text, json, exit_code: 0 })
+    Ok(CtlOutput { text, json, exit_code: 0 }.changed(true))
 }
 
 /// A token is not stored, so its invitation would only block the name.
@@ -144,6 +147,10 @@ pub(in crate::ctl) fn withdraw_if_not_printed(
     };
     send_order_of_kind(client, Kind::Withdraw(name.to_owned()))?;
     Err(refused(format!("the invitation is withdrawn, since the output cannot be written: {why}")))
+}
+
+pub(super) fn fetch_invitations(client: &Client) -> Result<Vec<InvitationRow>, Failure> {
+    serde_json::from_value(send_order_of_kind(client, Kind::List(List {}))?).map_err(not_understood)
 }
 
 fn list_invitations(client: &Client) -> Result<CtlOutput, Failure> {

@@ -241,12 +241,7 @@ fn remove_member(
     let (node, dry_run, reason) = common.node_dry_run_and_reason();
     let before = client.status()?;
     let remove = admin::RemoveMember { node, dry_run, force: *force, reason };
-    let is_leaving = before.node(&common.node).is_some_and(|row| row.is(NodeRole::Leaving));
-    let reply = if is_leaving && common.wait {
-        AdminReply { message: format!("{} is leaving already", common.node), ..Default::default() }
-    } else {
-        request(client, Request::RemoveMember(remove), false)?
-    };
+    let reply = request(client, Request::RemoveMember(remove), false)?;
     // A removed node stops, so it cannot report the end of its removal. Its directory or the other members can.
     let own_dir = directory_of_asked_node(client, &before, &common.node);
     let peers = before.nodes.iter().map(|node| node.addresses.peer.clone());
@@ -259,9 +254,15 @@ fn remove_member(
         is_newer && status.node(&common.node).is_none()
     };
     let mut answer = wait_if_wanted(client, common, reply, goal, is_gone)?;
-    if !dry_run {
-        let outcome =
-            revocation::revoke(client, &common.node, &before, certificate, !keep_certificate);
+    // The cluster's own CA needs nothing of this command.
+    let is_settled = before.node(&common.node).is_none() && before.authority.is_some();
+    if !dry_run && !is_settled {
+        let (outcome, has_revoked) =
+            revocation::revoke(client, &common.node, &before, certificate, !keep_certificate)
+                .unzip();
+        if has_revoked == Some(true) {
+            answer = answer.changed(true);
+        }
         let key = revocation::ca_key_outcome(
             client,
             &common.node,
@@ -297,6 +298,7 @@ fn replace_member_disk(
     let before = client.status()?;
     let (node, dry_run, reason) = common.node_dry_run_and_reason();
     let replace = admin::ReplaceDisk { node, dry_run, force: *force, reason };
+    let mut has_moved = false;
     if let Some(peer) = peer {
         let (node, dry_run, reason) = common.node_dry_run_and_reason();
         let change = Some(MemberChange { peer: Some(peer.clone()), ..MemberChange::default() });
@@ -305,8 +307,9 @@ fn replace_member_disk(
         if dry_run {
             moved.message +=
                 ". Its disk can be checked only when the nodes connect to that address";
-            return Ok(success_output(moved));
+            return Ok(success_output(moved).changed(false));
         }
+        has_moved = !moved.is_unchanged;
         errln!("{} has the address {peer}; waiting for its new disk", common.node);
     }
     let reply = request(client, Request::ReplaceDisk(replace), peer.is_some() || common.wait)?;
@@ -315,11 +318,12 @@ fn replace_member_disk(
         before.node(&common.node).is_some_and(|row| row.answering && row.quarantined.is_some());
     let goal = WaitGoal::new(if is_copy { "is in sync" } else { "is in sync on its new disk" });
     let mut answer = wait_if_wanted(client, common, reply, goal, is_in_sync_in_role(&common.node))?;
-    if !dry_run && !is_copy {
+    let is_replaced = answer.has_changed();
+    if is_replaced && !is_copy {
         let outcome = revocation::revoke_old_disk_cert(client, &common.node, &before, certificate);
         add_revocation_outcome(&mut answer, outcome);
     }
-    Ok(answer)
+    Ok(answer.changed(is_replaced || has_moved))
 }
 
 fn add_revocation_outcome(answer: &mut CtlOutput, outcome: Option<String>) {
@@ -371,12 +375,13 @@ impl WaitGoal<'_> {
 /// Answers with the reply. With `--wait`, polls the status until `is_complete`.
 fn wait_if_wanted(
     client: &Client,
-    MemberChangeArgs { node, wait, .. }: &MemberChangeArgs,
+    MemberChangeArgs { node, wait, dry_run, .. }: &MemberChangeArgs,
     reply: AdminReply,
     goal: WaitGoal<'_>,
     is_complete: impl Fn(&Status) -> bool,
 ) -> Result<CtlOutput, Failure> {
-    let answer = success_output(reply);
+    let has_changed = !dry_run && !reply.is_unchanged;
+    let answer = success_output(reply).changed(has_changed);
     if !wait {
         return Ok(answer);
     }
@@ -385,7 +390,7 @@ fn wait_if_wanted(
     let mut last_print_time = Instant::now();
     let mut last_line = String::new();
     let mut disk_checked = Instant::now();
-    let complete = CtlOutput::from_message(format!("{node} {}", goal.text));
+    let complete = CtlOutput::from_message(format!("{node} {}", goal.text)).changed(has_changed);
     loop {
         if goal.or_removal_noted_in.is_some_and(|home| home.removal_notice().is_some()) {
             return Ok(complete);
@@ -421,7 +426,7 @@ fn wait_if_wanted(
 fn fail_if_disk_not_admitted(client: &Client, node: &str) -> Result<(), Failure> {
     let dry_run =
         admin::ReplaceDisk { node: node.into(), dry_run: true, force: true, reason: String::new() };
-    if client.change(Request::ReplaceDisk(dry_run)).is_err() {
+    if !client.change(Request::ReplaceDisk(dry_run)).is_ok_and(|reply| !reply.is_unchanged) {
         return Ok(());
     }
     Err(Failure::Refused(format!(

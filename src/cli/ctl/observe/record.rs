@@ -42,7 +42,8 @@ pub(in crate::ctl) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Fai
     let bytes = recording.len();
     let replay = format!("packmaster replay {}", quoted(&file));
     let text = format!("Saved {bytes} bytes of {name}. To read them: {replay}");
-    let json = serde_json::json!({"outcome": "done", "file": file, "bytes": bytes});
+    let json =
+        serde_json::json!({"outcome": "done", "changed": true, "file": file, "bytes": bytes});
     Ok(CtlOutput { text, json, exit_code: 0 })
 }
 

@@ -55,7 +55,7 @@ pub(in crate::ctl) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Fai
     if let Some(before) = &before {
         answer = answer.map(|answer| interruption::add_outcome(answer, client, before));
     }
-    answer.ok_or_else(|| {
+    answer.map(|answer| answer.changed(!reply.is_unchanged)).ok_or_else(|| {
         Failure::Unknown(format!(
             "{name} is marked as drained, but has not handed over yet, or still has clients. The drain continues: see \
              `packmaster ctl status --watch`."

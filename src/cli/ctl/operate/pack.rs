@@ -130,7 +130,7 @@ fn nothing_to_pack_output(status: &Status) -> CtlOutput {
         "epoch": status.epoch, "file_bytes_before": file_bytes, "file_bytes": file_bytes, "clients_waited_ms": 0,
         "how": "nothing to pack"
     });
-    CtlOutput { text, json, exit_code: 0 }
+    CtlOutput { text, json, exit_code: 0 }.changed(false)
 }
 
 fn send_pack_request(client: &Client, verb: PackVerb) -> Result<CtlOutput, Failure> {
@@ -246,7 +246,7 @@ impl PackProgressWatcher {
             "outcome": "done", "message": text, "generation": generation, "epoch": now.epoch,
             "file_bytes_before": old, "file_bytes": new, "clients_waited_ms": waited_ms, "how": how
         });
-        CtlOutput { text, json, exit_code: 0 }
+        CtlOutput { text, json, exit_code: 0 }.changed(true)
     }
 
     /// The reason, if the history has a cancellation since the pack was started.

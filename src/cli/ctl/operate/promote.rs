@@ -46,6 +46,7 @@ pub(in crate::ctl) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Fai
     if let Some(verb) = args.when.to_request(&args.node, args.dry_run, &args.reason) {
         let is_timed = matches!(&verb, Verb::SchedulePromote(promote) if promote.at_wall_us != 0);
         let output = client.change(verb).map(success_output)?;
+        let output = if args.dry_run { output.changed(false) } else { output };
         return Ok(match client.status() {
             Ok(status) if is_timed => interruption::add_forecast(output, &status),
             _ => output,
@@ -61,8 +62,17 @@ pub(in crate::ctl) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Fai
         accept_loss: args.accept_loss,
         reason: args.reason.clone(),
     }));
-    if args.dry_run || before.master.as_deref() == Some(&args.node) {
-        return Ok(interruption::add_forecast(success_output(reply?), &before));
+    if reply.as_ref().is_ok_and(|reply| reply.is_unchanged) {
+        let mut output = success_output(reply?);
+        // Scripts read these after every success.
+        let now = client.status()?;
+        (output.json["master"], output.json["epoch"]) =
+            (args.node.clone().into(), now.epoch.into());
+        output.json["clients_waited_ms"] = 0.into();
+        return Ok(output);
+    }
+    if args.dry_run {
+        return Ok(interruption::add_forecast(success_output(reply?), &before).changed(false));
     }
     // The target restarts when commits are discarded, possibly before it has answered. The status shows the outcome.
     if !(args.accept_loss && matches!(reply, Err(Failure::Unknown(_)))) {
@@ -136,7 +146,7 @@ fn output_if_promote_ended(
     let json = serde_json::json!({
         "outcome": "done", "message": text, "master": master, "epoch": now.epoch, "clients_waited_ms": waited_ms
     });
-    Ok(Some(CtlOutput { text, json, exit_code: 0 }))
+    Ok(Some(CtlOutput { text, json, exit_code: 0 }.changed(true)))
 }
 
 /// How long clients waited, according to the decision that opened `epoch`. `None` if unknown.
@@ -152,7 +162,7 @@ mod tests {
     use std::time::Duration;
 
     use packmaster_core::admin::view::{ClusterView, LastBeat};
-    use packmaster_core::admin::{history_reply, refusal, status_reply};
+    use packmaster_core::admin::{history_reply, refusal, status_reply, unchanged_reply};
     use packmaster_core::types::NodeId;
     use packmaster_proto::control::{Beat, Decision, Elect, Member, PromoteProgress};
 
@@ -195,6 +205,7 @@ mod tests {
             let view = if moved { view(transfer_target, 8) } else { view(1, 7) };
             Some(match request.verb.unwrap() {
                 Verb::Promote(ask) if ask.node == "n9" => refusal(request.id, "no such node: n9"),
+                Verb::Promote(ask) if ask.node == "n1" => unchanged_reply(request.id, "it is"),
                 Verb::Promote(ask) => {
                     asked = (!ask.dry_run).then_some(0);
                     FakeNode::success_reply(request.id, "on its way")
@@ -291,7 +302,7 @@ mod tests {
     fn a_dry_run_and_the_present_master_wait_for_nothing() {
         let (_node, client) = cluster(2);
         assert_eq!(run(&client, &args("n2", true)).unwrap().text, "on its way");
-        assert_eq!(run(&client, &args("n1", false)).unwrap().text, "on its way");
+        assert_eq!(run(&client, &args("n1", false)).unwrap().json["changed"], false);
     }
 
     #[test]

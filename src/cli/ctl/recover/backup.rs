@@ -341,7 +341,7 @@ fn backup_output(file: &str, copied: &VerifiedCopy) -> CtlOutput {
         "stale_seconds": staleness_upper_bound(copied).map(|age| age.as_secs()),
         "removed": [], "cleared": [], "unproved": [], "incomplete": [], "discarded": [], "misdated": [],
     });
-    CtlOutput { text, json, exit_code: 0 }
+    CtlOutput { text, json, exit_code: 0 }.changed(true)
 }
 
 /// For how long the cluster may have made commits that the copy is missing. `None` if it is current, or if unknown.

@@ -349,7 +349,7 @@ fn export_whole_file(
     let text =
         format!("{file}: the database as {} had it, {bytes} bytes. {compare}", orphan.node_name);
     let json = json!({"outcome": "done", "file": dest.display().to_string(), "bytes": bytes});
-    Ok(CtlOutput { text, json, exit_code: 0 })
+    Ok(CtlOutput { text, json, exit_code: 0 }.changed(true))
 }
 
 fn advise_comparison(quoted_file: &str) -> String {

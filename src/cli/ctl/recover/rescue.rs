@@ -242,5 +242,5 @@ fn write_rescue_decision(
          command that admits each of them.",
         chosen.name
     );
-    Ok(CtlOutput::from_message(text))
+    Ok(CtlOutput::from_message(text).changed(true))
 }

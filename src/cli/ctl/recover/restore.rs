@@ -125,14 +125,14 @@ pub(in crate::ctl) fn run(
         let text = format!("nothing to restore: the present state is the same as {state}");
         json["generation"] = status.generation.map(|current| current.number).into();
         json["message"] = text.clone().into();
-        return Ok(CtlOutput { text, json, exit_code: 0 });
+        return Ok(CtlOutput { text, json, exit_code: 0 }.changed(false));
     }
     if from.is_some() {
         dry_run(planned.file_bytes)?;
     }
     let plan = format!("{heading}\n{}", planned.preview_text());
     if args.dry_run {
-        return Ok(CtlOutput { text: plan, json, exit_code: 0 });
+        return Ok(CtlOutput { text: plan, json, exit_code: 0 }.changed(false));
     }
     errln!("{plan}");
     if !args.yes {
@@ -152,7 +152,7 @@ pub(in crate::ctl) fn run(
         "The previous state is kept for a day. To free its disk space earlier:\n  packmaster ctl restore --release {}",
         database.naming_options()
     );
-    Ok(CtlOutput { text, json, exit_code: 0 })
+    Ok(CtlOutput { text, json, exit_code: 0 }.changed(true))
 }
 
 fn plan_from_file_or_archive(

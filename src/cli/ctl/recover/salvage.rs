@@ -140,7 +140,8 @@ pub(super) fn continue_with_intact_file(client: &Client) -> Result<CtlOutput, Fa
     members.send_decision_and_wait(&node, &decision)?;
     Ok(CtlOutput::from_message(format!(
         "the loss is accepted: {name} has restarted, and takes commits again. Its former files are in orphans/"
-    )))
+    ))
+    .changed(true))
 }
 
 fn salvage_stopped_node(client: &Client, dir: &str, args: &Args) -> Result<CtlOutput, Failure> {
@@ -297,6 +298,6 @@ impl SalvageLossPreview {
         json["outcome"] = json!(outcome);
         json["message"] = json!(text);
         json["next"] = json!(next);
-        CtlOutput { text, json, exit_code: 0 }
+        CtlOutput { text, json, exit_code: 0 }.changed(outcome == "done")
     }
 }

@@ -91,7 +91,7 @@ pub(in crate::ctl) fn run(
     let mut json = report.json();
     (json["dry_run"], json["command"], json["database"]) =
         (dry_run.into(), command.into(), database.to_json());
-    Ok(CtlOutput { text, json, exit_code: 0 })
+    Ok(CtlOutput { text, json, exit_code: 0 }.changed(!dry_run))
 }
 
 fn check_present_and_commit(

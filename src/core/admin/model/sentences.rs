@@ -19,9 +19,8 @@ pub fn without_pack_sizes(durations: &str) -> &str {
     durations.split_once("; ").map_or(durations, |(durations, _)| durations)
 }
 
-/// The member's name in the reason of a `MemberLeaves` decision. The state forgets the names of removed members, so
-/// this text is the only place that still has it, and must begin with the name.
-pub(in crate::admin) fn parse_leaving_member_name(why: &str) -> &str {
+/// The member's name in the reason of a `MemberLeaves` decision, which must begin with it.
+pub(crate) fn parse_leaving_member_name(why: &str) -> &str {
     why.split_once(' ').map_or(why, |(name, _)| name)
 }
 

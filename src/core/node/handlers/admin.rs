@@ -34,6 +34,7 @@ mod restore;
 use forwarded::ForwardedRequests;
 use leader_answers::{answer_as_leader, success_message};
 use local_answers::answer_here;
+use plan::Success;
 use rejection::Rejection;
 
 /// Greatest number of requests that wait for the leader or for the log. Further ones are refused.
@@ -253,7 +254,7 @@ impl AdminRequestHandler {
         Ok(())
     }
 
-    fn answer(&mut self, number: u64, done: Result<String, Rejection>, cx: &mut Context) {
+    fn answer(&mut self, number: u64, done: Result<Success, Rejection>, cx: &mut Context) {
         let Some(open) = self.pending_requests.remove(&number) else { return };
         cx.answer_request(open.reply_handle, rejection::build_reply(&open.message, done));
     }
@@ -295,7 +296,7 @@ impl AdminRequestHandler {
         }
         match applied {
             ApplyOutcome::Changed => {
-                self.answer(request_id.number, Ok(success_message(kind, cx)), cx)
+                self.answer(request_id.number, Ok(Success::Done(success_message(kind, cx))), cx)
             }
             ApplyOutcome::Refused(_) if outdated => {
                 if let Some(open) = self.pending_requests.get_mut(&request_id.number) {

@@ -138,7 +138,8 @@ fn take_back(request_id: u64, cx: &mut Context) -> AdminReply {
         return refusal(request_id, why);
     }
     cx.archive.taken_back = diverged_folder(cx).unwrap_or_default();
-    done_reply(request_id, String::new(), Vec::new())
+    let is_unchanged = cx.archive.taken_back.is_empty();
+    AdminReply { is_unchanged, ..done_reply(request_id, String::new(), Vec::new()) }
 }
 
 /// Answers `ArchiveTurn`, `TakeBackArchive` and the notes about backups. None for any other request.

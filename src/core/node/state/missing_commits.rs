@@ -18,7 +18,7 @@ use packmaster_proto::control::{Acceptance, LossEvidence, LostEnd, PackCancel, T
 use packmaster_proto::proxy::{Follow, SeenTransaction};
 use serde::{Deserialize, Serialize};
 
-use crate::admin::{done_reply, refusal};
+use crate::admin::{done_reply, refusal, unchanged_reply};
 use crate::control::{DecisionKind, State};
 use crate::node::state::{Context, DiskTaskPurpose, Setup, consensus, local_file, peers};
 use crate::shelf::Shelf;
@@ -312,7 +312,7 @@ pub fn on_accept_request(request: u64, message: &AdminRequest, cx: &mut Context)
     let id = message.id;
     if !cx.missing_commits.stops_commits() {
         let text = "there is no loss to accept: this node knows of no missing commits";
-        return cx.answer_request(request, done_reply(id, text.into(), Vec::new()));
+        return cx.answer_request(request, unchanged_reply(id, text));
     }
     if !local_file::has_elected_file(cx) {
         let why =

@@ -2,8 +2,10 @@
 //!
 //! A release travels with the heartbeats. If all nodes restart before a file is removed, it is only kept longer.
 
+use packmaster_proto::admin::AdminReply;
 use serde::{Deserialize, Serialize};
 
+use crate::admin::{done_reply, unchanged_reply};
 use crate::node::state::Context;
 use crate::policy::way_back::{self, PreRestoreFiles};
 
@@ -29,14 +31,14 @@ pub fn kept_pre_restore_files(cx: &Context) -> Vec<PreRestoreFiles> {
     way_back::pre_restore_files_to_keep(&cx.control, released(cx), cx.clock.wall_us_for_ages())
 }
 
-/// Releases the pre-restore states that this node keeps. Returns the answer for the administrator.
-pub fn release_pre_restore_files(cx: &mut Context) -> String {
+/// Releases the pre-restore states that this node keeps, and answers the request.
+pub fn release_pre_restore_files(id: u64, cx: &mut Context) -> AdminReply {
     let Some(newest) = kept_pre_restore_files(cx).pop() else {
-        return "nothing to release: no state from before a restore is kept".to_owned();
+        return unchanged_reply(id, "nothing to release: no state from before a restore is kept");
     };
     cx.pre_restore_release.released_restore_generation = newest.restore_generation;
     cx.request_heartbeat();
-    "released: the states from before restores are now kept only as the keep.* settings require. `packmaster ctl \
-     generations` shows which files stay"
-        .to_owned()
+    let text = "released: the states from before restores are now kept only as the keep.* settings require. \
+        `packmaster ctl generations` shows which files stay";
+    done_reply(id, text.to_owned(), Vec::new())
 }

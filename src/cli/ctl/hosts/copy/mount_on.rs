@@ -26,11 +26,12 @@ use rustix::io::Errno;
 use super::replace::{check, reason_to_keep, refuse_unwritten_files};
 use super::shown;
 use crate::client::units::SystemdUnit;
+use crate::ctl::CtlOutput;
 use crate::tools::setup::service;
 
 const ASIDE_SUFFIX: &str = ".replaced";
 
-pub(super) fn run(home: &EnrolmentDirectory, path: &Path, accepts_loss: bool) -> Result<String> {
+pub(super) fn run(home: &EnrolmentDirectory, path: &Path, accepts_loss: bool) -> Result<CtlOutput> {
     let place = EnrolmentDirectory::new(path)?;
     let (new, old) = (shown(home), shown(&place));
     ensure!(!home.is_same(&place), "{new} is mounted on {old} already, or is the same directory");
@@ -68,11 +69,12 @@ pub(super) fn run(home: &EnrolmentDirectory, path: &Path, accepts_loss: bool) ->
             format!("{old} no longer starts. Unmount its old disk. {}", keep.unwrap_or_default())
         }
     };
-    Ok(format!(
+    let text = format!(
         "{new} has replaced its original.\n{}\nNow mount the disk so that the files of {new} are in {old}, and start \
          the node.",
         retired.trim_end()
-    ))
+    );
+    Ok(CtlOutput::from_message(text).changed(original.path() == place.path()))
 }
 
 /// The directory at `place`, or the one that an earlier run of this command has renamed.

@@ -27,6 +27,7 @@ use super::{shown, wait_until};
 use crate::client::host;
 use crate::client::process;
 use crate::client::units::SystemdUnit;
+use crate::ctl::CtlOutput;
 use crate::tools::command_line_with_flag;
 use crate::tools::setup::service;
 
@@ -55,11 +56,12 @@ pub(super) fn run(
     home: &EnrolmentDirectory,
     accepts_loss: bool,
     deadline: Instant,
-) -> Result<String> {
+) -> Result<CtlOutput> {
     let path = shown(home);
     refuse_unwritten_files(home)?;
     let records = Records::read(home);
     ensure!(!records.is_new_database_ordered, "{path} is becoming a new database");
+    let has_changed = records.recorded_original().is_some();
     let mut lines = match records.recorded_original() {
         Some(original) => {
             let lock = records.former_place.map(|_| copy::lock(home)).transpose();
@@ -83,7 +85,7 @@ pub(super) fn run(
     wait_until(deadline, "the node has not noticed", || {
         !host::running_in(home).is_some_and(|node| is_copy(node.status))
     })?;
-    Ok(lines.join("\n"))
+    Ok(CtlOutput::from_message(lines.join("\n")).changed(has_changed))
 }
 
 /// A power failure soon after `cp` leaves files that are empty, or have only zeros.

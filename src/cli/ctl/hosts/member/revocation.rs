@@ -16,16 +16,17 @@ use crate::ctl::POLL_INTERVAL;
 
 /// Revokes the certificate of `member` if possible, and describes the outcome. `before` is the status before the
 /// removal, and `own` the directory of the administrator's certificate. `None` if the cluster has no certificates.
+/// The flag says whether this call has revoked one.
 pub(super) fn revoke(
     client: &Client,
     member: &str,
     before: &Status,
     own: Option<&Path>,
     may_revoke: bool,
-) -> Option<String> {
+) -> Option<(String, bool)> {
     before.nodes.iter().find_map(|node| node.certificate.as_ref())?;
     if before.authority.is_some() {
-        return Some(builtin_ca_removal_text(before).to_owned());
+        return Some((builtin_ca_removal_text(before).to_owned(), false));
     }
     let shown = before.node(member).and_then(|node| node.certificate.as_ref());
     let name = shown.and_then(|shown| shown.name.as_deref()).unwrap_or(member);
@@ -38,19 +39,20 @@ pub(super) fn revoke(
         for place in places {
             match revoke_removed_member(&place, name, &serials) {
                 Ok(None) => {}
-                Ok(Some(list)) => {
+                Ok(Some((list, has_grown))) => {
                     let next = advice_to_copy_crl(&list);
-                    return Some(format!("Its certificate is revoked. {next}"));
+                    return Some((format!("Its certificate is revoked. {next}"), has_grown));
                 }
                 Err(error) => failure = format!(" ({error})"),
             }
         }
     }
-    Some(format!(
+    let text = format!(
         "Its certificate is still valid{failure}. When the node has left, run this on the host that has the CA \
          directory (certs):\n  packmaster cert revoke {}",
         quoted(name)
-    ))
+    );
+    Some((text, false))
 }
 
 /// Like `revoke`, for the old disk of `member`. `None` if there is nothing to revoke.

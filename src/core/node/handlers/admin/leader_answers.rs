@@ -13,7 +13,7 @@ use super::members::{
     member_set_reply_text, plan_accept_loss, plan_add_member, plan_remove_member,
     plan_replace_disk, plan_set_member,
 };
-use super::plan::{AdminRequestPlan, member_named};
+use super::plan::{AdminRequestPlan, Success, member_named};
 use super::rejection::Rejection;
 use super::restore;
 use crate::admin::status::catch_up::lag_text;
@@ -31,7 +31,7 @@ pub(super) fn answer_as_leader(
     seen: &Seen,
     own: &Beat,
     cx: &mut Context,
-) -> Option<Result<String, Rejection>> {
+) -> Option<Result<Success, Rejection>> {
     let asked_by = request.asked_by;
     let decided = match request.verb {
         Some(Verb::ReplaceDisk(replace)) => plan_replace_disk(&replace, asked_by, seen, own, cx),
@@ -39,8 +39,7 @@ pub(super) fn answer_as_leader(
         Some(Verb::RemoveMember(remove)) => plan_remove_member(&remove, asked_by, seen, own, cx),
         Some(Verb::SetMember(set)) => plan_set_member(&set, asked_by, seen, own, cx),
         Some(Verb::Promote(promote)) if !promote.accept_loss => {
-            let done = request_promotion(promote, asked_by, seen, own, cx);
-            return Some(done.map_err(Rejection::from));
+            plan_promotion(promote, asked_by, seen, own, cx).map_err(Rejection::from)
         }
         Some(Verb::Pack(pack)) => plan_pack_request(pack.verb(), asked_by, seen, own, cx),
         Some(Verb::Restore(restore)) => restore::plan_restore(restore, asked_by, seen, own, cx),
@@ -50,12 +49,13 @@ pub(super) fn answer_as_leader(
         }
     };
     match decided {
-        Ok(AdminRequestPlan::Already(done)) => Some(Ok(done)),
+        Ok(AdminRequestPlan::Already(text)) => Some(Ok(Success::Unchanged(text))),
+        Ok(AdminRequestPlan::Answer(text)) => Some(Ok(Success::Done(text))),
         Ok(AdminRequestPlan::For(kind)) => {
             let done = success_message(&kind, cx);
             match consensus::propose_admin_command(request_id, kind, cx) {
                 Ok(()) if !mutant!(SaidBeforeDone) => None,
-                Ok(()) => Some(Ok(done)),
+                Ok(()) => Some(Ok(Success::Done(done))),
                 Err(why) => Some(Err(Rejection::retry_soon(why))),
             }
         }
@@ -82,12 +82,28 @@ fn plan_other_request(
                 HookRan { node: request_id.node, failed: hook.failed, text: hook.text, asked_by };
             Ok(AdminRequestPlan::For(CommandKind::HookRan(ran)))
         }
-        Some(Verb::SchedulePromote(promote)) => plan_scheduled_promote(promote, asked_by, seen, cx),
+        Some(Verb::SchedulePromote(promote)) => {
+            plan_scheduled_promote(promote, asked_by, seen, own, cx)
+        }
         Some(Verb::ConfigSet(set)) => plan_setting_change(set, asked_by, seen, cx),
         _ => Err(
             "the Raft leader does not know this command: is this packmaster newer than the node?"
                 .into(),
         ),
+    }
+}
+
+fn plan_promotion(
+    promote: packmaster_proto::admin::Promote,
+    asked_by: String,
+    seen: &Seen,
+    own: &Beat,
+    cx: &mut Context,
+) -> Result<AdminRequestPlan, Refusal> {
+    let target = member_named(&promote.node, cx)?.id;
+    match maintenance::already_master(target, own, cx) {
+        Some(plan) => Ok(plan),
+        None => request_promotion(promote, asked_by, seen, own, cx).map(AdminRequestPlan::Answer),
     }
 }
 
@@ -170,7 +186,7 @@ fn plan_pack_request(
         }
         PackVerb::Cancel => {
             if cx.control.cancellable().is_none() {
-                return Err("no pack is in progress".into());
+                return Ok(AdminRequestPlan::Already("no pack is in progress".into()));
             }
             if seen.pack == 0 {
                 return Err("the node that was asked knew of no pack: see `packmaster ctl status`, then try to cancel \

@@ -76,18 +76,38 @@ pub(super) fn plan_drain(
     Ok(AdminRequestPlan::For(Kind::NodeDrain(command)))
 }
 
+/// The plan for a promote of the node that serves as master, unless another node is about to take over.
+pub(super) fn already_master(node: NodeId, own: &Beat, cx: &Context) -> Option<AdminRequestPlan> {
+    let is_master =
+        cx.control.is_open() && cx.control.master().is_some_and(|(master, _)| master == node);
+    let serves =
+        consensus::controller_view(own, cx).live_heartbeat(node).is_some_and(|beat| beat.open);
+    let hands_over = own.report().promote.as_ref().is_some_and(|it| it.called_off.is_empty());
+    let (name, epoch) = (cx.control.member_name(node), cx.control.epoch());
+    (is_master && serves && !hands_over)
+        .then(|| AdminRequestPlan::Already(format!("{name} is master already (epoch {epoch})")))
+}
+
 pub(super) fn plan_scheduled_promote(
     promote: SchedulePromote,
     asked_by: String,
     seen: &Seen,
+    own: &Beat,
     cx: &Context,
 ) -> Result<AdminRequestPlan, Refusal> {
     let SchedulePromote { node, at_wall_us, cancel, dry_run, reason } = promote;
     let id = member_named(&node, cx)?.id.0;
-    let scheduled = cx.control.maintenance().promote.as_ref();
-    if cancel && scheduled.is_none_or(|promote| promote.target != id) {
-        let why = format!("no promote of {node} is scheduled: see `packmaster ctl status`");
-        return Err(why.into());
+    let scheduled = cx.control.maintenance().promote.as_ref().filter(|it| it.target == id);
+    if cancel && scheduled.is_none() {
+        return Ok(AdminRequestPlan::Already(format!("no promote of {node} is scheduled")));
+    }
+    if !cancel && scheduled.is_some_and(|promote| promote.at_wall_us == at_wall_us) {
+        let when = schedule_time_text(at_wall_us);
+        return Ok(AdminRequestPlan::Already(format!("{node} takes over {when} already")));
+    }
+    let is_due = !cancel && at_wall_us <= cx.now.wall_us;
+    if let Some(plan) = already_master(NodeId(id), own, cx).filter(|_| is_due) {
+        return Ok(plan);
     }
     if at_wall_us != 0 && cx.now.wall_us.saturating_sub(at_wall_us) > SCHEDULE_IN_PAST_US_MAX {
         let at = rfc3339_whole_seconds(at_wall_us);

@@ -9,7 +9,10 @@ use packmaster_proto::control::{
     MemberLeaves, MemberSet, Rejoin, Seen,
 };
 
-use super::plan::{AdminRequestPlan, dry_run_command, member_named};
+use super::maintenance::already_master;
+use super::plan::{
+    AdminRequestPlan, dry_run_command, member_formerly_named, member_named, was_removed,
+};
 use super::rejection::Rejection;
 use crate::admin::advice::address_taken_text;
 use crate::control::{Member, PROVISIONAL_ID_MIN, Refusal, Role};
@@ -43,7 +46,7 @@ pub(super) fn plan_replace_disk(
         return plan_or_dry_run(kind, replace.dry_run, effect, seen, cx);
     }
     let Some((was, disk)) = member.disk_uuid.zip(members::unexpected_disk_of(id, cx)) else {
-        return Err(no_new_disk_rejection(member, seen, cx));
+        return plan_without_new_disk(member, seen, cx);
     };
     if !disk.may_replace_known_disk {
         return Err(Rejection::retry_soon(format!(
@@ -85,27 +88,32 @@ pub(super) fn plan_replace_disk(
     plan_or_dry_run(kind, replace.dry_run, cx.control.with_possible_loss(effect, id), seen, cx)
 }
 
-fn no_new_disk_rejection(member: &Member, seen: &Seen, cx: &Context) -> Rejection {
+fn plan_without_new_disk(
+    member: &Member,
+    seen: &Seen,
+    cx: &Context,
+) -> Result<AdminRequestPlan, Rejection> {
     let Member { id, name, .. } = member;
     // A new process accepts connections before its first heartbeat has shown its disk.
     let is_running = peers::is_peer_alive(*id, cx) && cx.peers.health().heartbeat(*id).is_some()
         || *id == cx.setup.id;
-    let now = if is_running {
-        "runs on the disk that the cluster knows. If that is the new one, nothing is left to do"
-    } else {
-        "does not answer"
-    };
+    if is_running && cx.control.has_replaced_disk_of(*id) {
+        return Ok(AdminRequestPlan::Already(format!(
+            "{name} runs on the disk that was admitted last, and no newer one is waiting"
+        )));
+    }
+    let now = if is_running { "runs on its first disk" } else { "does not answer" };
     let why = format!(
         "no new disk of {name} is waiting to be admitted: {name} {now}. To replace its disk, first start {name} with \
          an empty data directory"
     );
-    if is_running {
+    Err(if is_running {
         why.into()
     } else if seen.other_disk.is_empty() {
         Rejection::retry_when_node_runs(why)
     } else {
         Rejection::retry_soon(why) // the node that was asked already hears from the new disk
-    }
+    })
 }
 
 /// Plans `ctl promote --accept-loss`. It is allowed only if no voter that answers has its data, and the target has a
@@ -119,6 +127,9 @@ pub(super) fn plan_accept_loss(
 ) -> Result<AdminRequestPlan, Refusal> {
     let name = &promote.node;
     let id = member_named(&promote.node, cx)?.id;
+    if let Some(plan) = already_master(id, own, cx) {
+        return Ok(plan);
+    }
     let view = consensus::controller_view(own, cx);
     let sound = |id: NodeId| view.live_heartbeat(id).filter(|beat| beat.quarantined.is_none());
     if let Some(voter) = cx.control.voters().into_iter().find(|id| sound(*id).is_some()) {
@@ -193,8 +204,8 @@ pub(super) fn plan_add_member(
     cx: &Context,
 ) -> Result<AdminRequestPlan, Rejection> {
     let name = &add.node;
-    if cx.control.member_by_name(name).is_some() {
-        return Ok(AdminRequestPlan::Already(format!("{name} is a member already")));
+    if let Some(member) = cx.control.member_by_name(name) {
+        return plan_repeated_addition(add, member, cx);
     }
     let is_refused_by_proxy =
         own.report().troubled_proxies.iter().any(|proxy| proxy.cause() == Cause::FormerVoters);
@@ -236,6 +247,24 @@ pub(super) fn plan_add_member(
     plan_or_dry_run(CommandKind::MemberAdded(added), add.dry_run, effect, seen, cx)
 }
 
+fn plan_repeated_addition(
+    add: &AddMember,
+    Member { id, name, role, peer, .. }: &Member,
+    cx: &Context,
+) -> Result<AdminRequestPlan, Rejection> {
+    let role = role.name();
+    if cx.control.is_leaving(*id) {
+        return Err(format!("{name} is leaving the cluster: add it again afterwards").into());
+    }
+    if !(add.role.is_empty() || add.role == role) || !(add.peer.is_empty() || add.peer == *peer) {
+        return Err(format!(
+            "{name} is a member, but a {role} at {peer}: see `packmaster ctl member set --help`"
+        )
+        .into());
+    }
+    Ok(AdminRequestPlan::Already(format!("{name} is a member already")))
+}
+
 fn member_at<'a>(peer: &str, cx: &'a Context) -> Option<&'a Member> {
     cx.control.members().find(|member| member.peer.eq_ignore_ascii_case(peer))
 }
@@ -263,9 +292,15 @@ pub(super) fn plan_remove_member(
     own: &Beat,
     cx: &Context,
 ) -> Result<AdminRequestPlan, Rejection> {
+    if was_removed(&remove.node, cx) {
+        return Ok(AdminRequestPlan::Already(format!("{} was removed already", remove.node)));
+    }
     let member = member_named(&remove.node, cx)?;
     let name = &member.name;
     let id = member.id;
+    if cx.control.is_leaving(id) {
+        return Ok(AdminRequestPlan::Already(format!("{name} is leaving already")));
+    }
     if !remove.force {
         survives_without(id, name, own, cx)?;
     }
@@ -306,10 +341,14 @@ pub(super) fn plan_set_member(
     own: &Beat,
     cx: &Context,
 ) -> Result<AdminRequestPlan, Rejection> {
-    let member = member_named(&set.node, cx)?;
+    let change = set.change.clone().unwrap_or_default();
+    let renamed = member_formerly_named(&set.node, cx);
+    let member = match renamed.filter(|member| change.name.as_ref() == Some(&member.name)) {
+        Some(renamed) => renamed,
+        None => member_named(&set.node, cx)?,
+    };
     let name = &member.name;
     let id = member.id;
-    let change = set.change.clone().unwrap_or_default();
     if change == MemberChange::default() {
         return Err(format!("no change was specified for {name}: {MEMBER_SET_FLAGS_HINT}").into());
     }

@@ -4,7 +4,8 @@ use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminReply, AdminRequest, RefusalCode, TryAgain};
 use packmaster_proto::control::Seen;
 
-use super::reply;
+use super::plan::Success;
+use crate::admin::{done_reply, refusal, unchanged_reply};
 use crate::control::{NO_MASTER, Refusal};
 use crate::node::state::Context;
 use crate::policy::pack_start::StartObstacle;
@@ -62,20 +63,19 @@ impl<T: Into<Refusal>> From<T> for Rejection {
 }
 
 /// Builds the reply. Only refusals of changes of the members are classified, so only these say whether to try again.
-pub(super) fn build_reply(request: &AdminRequest, done: Result<String, Rejection>) -> AdminReply {
+pub(super) fn build_reply(request: &AdminRequest, done: Result<Success, Rejection>) -> AdminReply {
     use Verb::{AddMember, RemoveMember, ReplaceDisk, SetMember};
     let changes_members = matches!(
         request.verb,
         Some(AddMember(_) | SetMember(_) | RemoveMember(_) | ReplaceDisk(_))
     );
-    let try_again = match &done {
-        Err(rejection) if changes_members => rejection.retry_advice,
-        _ => TryAgain::NotStated,
-    };
-    let code = done.as_ref().err().map_or(RefusalCode::NoCode, |rejection| rejection.code);
-    AdminReply {
-        try_again: try_again.into(),
-        refusal_code: code.into(),
-        ..reply(request.id, done.map_err(|rejection| rejection.why))
+    match done {
+        Ok(Success::Done(message)) => done_reply(request.id, message, Vec::new()),
+        Ok(Success::Unchanged(message)) => unchanged_reply(request.id, message),
+        Err(Rejection { why, retry_advice, code }) => AdminReply {
+            try_again: if changes_members { retry_advice } else { TryAgain::NotStated }.into(),
+            refusal_code: code.into(),
+            ..refusal(request.id, why.0)
+        },
     }
 }

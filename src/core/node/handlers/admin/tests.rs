@@ -8,7 +8,7 @@ use packmaster_proto::admin::{
 use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::control::{Beat, Seen};
 
-use super::{leader_answers, members, rejection};
+use super::{Success, leader_answers, members, rejection};
 use crate::node::{Action, Input, testing};
 use crate::storage::mem::MemDisk;
 use crate::types::Now;
@@ -60,7 +60,7 @@ fn remove_during_an_election(name: &str, running: &[u64]) -> AdminReply {
     let asks =
         members::plan_remove_member(&remove, String::new(), &Seen::default(), &beat, &node.cx);
     let request = AdminRequest { verb: Some(Verb::RemoveMember(remove)), ..Default::default() };
-    rejection::build_reply(&request, asks.map(|_| "accepted".to_owned()))
+    rejection::build_reply(&request, asks.map(|_| Success::Done("accepted".to_owned())))
 }
 
 #[test]
@@ -99,5 +99,6 @@ fn a_refusal_by_an_election_has_a_code() {
     };
     assert_eq!(code_of(Verb::Pack(Pack { verb: PackVerb::Start.into() })), RefusalCode::Election);
     assert_eq!(code_of(Verb::Restore(Restore::default())), RefusalCode::Election);
-    assert_eq!(code_of(Verb::Pack(Pack { verb: PackVerb::Cancel.into() })), RefusalCode::NoCode);
+    let unknown = RemoveMember { node: "n9".into(), ..Default::default() };
+    assert_eq!(code_of(Verb::RemoveMember(unknown)), RefusalCode::NoCode);
 }

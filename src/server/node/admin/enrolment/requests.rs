@@ -173,9 +173,9 @@ pub(super) fn execute_order_here(
             Ok(Value::Null)
         }
         None if !order.revoke.is_empty() => {
-            revoke(this, &order.revoke, order.force, status)?;
+            let has_changed = revoke(this, &order.revoke, order.force, status)?;
             info!(log, "revoked certificates"; "of" => printable(&order.revoke), "asked_by" => asked_by);
-            Ok(Value::Null)
+            Ok(has_changed.into())
         }
         None if !order.destroyed.is_empty() => {
             declare_destroyed(this, &order.destroyed, status)?;
@@ -229,7 +229,8 @@ fn declare_destroyed(this: &EnrolmentService, name: &str, status: &Status) -> Re
     sharing::exchange_ledgers(this, status, false).map(drop)
 }
 
-fn revoke(this: &EnrolmentService, name: &str, force: bool, status: &Status) -> Result<()> {
+/// Returns whether anything was still valid.
+fn revoke(this: &EnrolmentService, name: &str, force: bool, status: &Status) -> Result<bool> {
     let is_needed = status.node(name).is_some_and(|node| node.answering && node.raft_voter);
     if is_needed && status.survives_failures == 0 && !force {
         return refuse(format!(
@@ -247,14 +248,14 @@ fn revoke(this: &EnrolmentService, name: &str, force: bool, status: &Status) -> 
     }
     sharing::exchange_ledgers(this, status, true)?;
     let revoke = |ledger: &mut EnrolmentLedger| Ok(ledger.revoke_by_name(name, unix_time_s()));
-    if !EnrolmentLedger::update_on_disk(&this.directory, revoke)? {
+    let Some(has_changed) = EnrolmentLedger::update_on_disk(&this.directory, revoke)? else {
         return refuse(format!(
             "no certificate or invitation has the name {name:?}: see `packmaster invite --list`"
         ));
-    }
+    };
     // A failure is ignored: the background work repeats this until a member with the CA key answers.
     let _ = background::refresh_from_ca_holders(this, status);
-    Ok(())
+    Ok(has_changed)
 }
 
 pub(super) fn forward_order_to_member(
