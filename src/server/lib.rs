@@ -19,6 +19,7 @@ pub mod past_objects;
 pub mod pickle;
 pub mod procfs;
 pub mod proxy;
+pub mod report;
 pub mod root;
 pub mod runtime;
 pub mod salvage;

@@ -27,6 +27,7 @@ use crate::config::{
 };
 use crate::enrolment::home::EnrolmentDirectory;
 use crate::enrolment::token;
+use crate::report::ReportOption;
 use crate::security::PemFilePaths;
 use crate::system::print_error_and_fail;
 
@@ -92,6 +93,8 @@ enum Verb {
     Reload {
         /// Only the proxy that listens here
         address: Option<String>,
+        #[command(flatten)]
+        report: ReportOption,
     },
     /// Let a proxy serve a node whose disk is from before the cluster grew. All later commits are given up
     #[command(
@@ -101,6 +104,8 @@ enum Verb {
     AcceptRollback {
         /// Where the proxy listens
         address: String,
+        #[command(flatten)]
+        report: ReportOption,
     },
 }
 
@@ -112,8 +117,12 @@ pub fn is_status_of_all(args: &Args) -> bool {
 pub fn run(args: Args) -> ExitCode {
     match &args.verb {
         Some(Verb::Status { address, output }) => return status::run(address.as_deref(), *output),
-        Some(Verb::Reload { address }) => return status::reload(address.as_deref()),
-        Some(Verb::AcceptRollback { address }) => return status::accept_rollback(address),
+        Some(Verb::Reload { address, report }) => {
+            return report.run(|| status::reload(address.as_deref()));
+        }
+        Some(Verb::AcceptRollback { address, report }) => {
+            return report.run(|| status::accept_rollback(address));
+        }
         None => {}
     }
     if let Some(given) = &args.join {

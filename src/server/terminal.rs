@@ -3,7 +3,9 @@
 
 use std::borrow::Cow;
 use std::io::{self, Write};
-use std::sync::OnceLock;
+use std::sync::{Mutex, OnceLock};
+
+use crate::system::lock;
 
 /// Escapes control characters, and characters that reorder a line, as JSON does. So JSON keeps its meaning. The
 /// characters in `kept` are not escaped.
@@ -66,7 +68,25 @@ pub fn buffered_stdout() -> impl Write {
 
 /// Writes a line to standard output. The command goes on after an error, and fails at its end.
 pub fn print_line(line: std::fmt::Arguments<'_>) {
-    write_line(TolerantStdout, line);
+    match &mut *lock(&DIVERTED_LINES) {
+        None => write_line(TolerantStdout, line),
+        Some(lines) => {
+            write_line(io::stderr(), line);
+            lines.push(line.to_string());
+        }
+    }
+}
+
+static DIVERTED_LINES: Mutex<Option<Vec<String>>> = Mutex::new(None);
+
+/// Lets [`print_line`] write to standard error, and keep its lines.
+pub(crate) fn begin_diverting_lines() {
+    *lock(&DIVERTED_LINES) = Some(Vec::new());
+}
+
+/// The kept lines; None if none were diverted.
+pub(crate) fn end_diverting_lines() -> Option<Vec<String>> {
+    lock(&DIVERTED_LINES).take()
 }
 
 /// Lets the command fail at its end if this write to standard output has failed. Returns its argument.

@@ -29,17 +29,26 @@ use packmaster_server::enrolment::kind::{DirectoryKind, End, Replacement};
 use packmaster_server::enrolment::original;
 use packmaster_server::enrolment::surrender::surrender_if_removed;
 use packmaster_server::node::listen_check::{ListenCheck, check_new_addresses};
+use packmaster_server::report::ReportOption;
 use packmaster_server::root;
 use packmaster_server::system::quoted_path;
 
-use super::exit_code_of;
+use super::error_text;
 use crate::client::units::SystemdUnit;
 use crate::client::{host, process};
 
-/// Returns the exit status of a command that changes system services, for which the advice should be to run as root.
-fn exit_code_advising_root(command: &str, result: Result<()>) -> ExitCode {
-    let code = exit_code_of(command, result);
-    packmaster_server::sudo::suggest_root_in_hint();
+/// Runs a command that returns whether it has changed anything. One that `changes_services` may advise to run as root.
+fn run_and_report(
+    name: &str,
+    report: ReportOption,
+    changes_services: bool,
+    command: impl FnOnce() -> Result<bool>,
+) -> ExitCode {
+    let code =
+        report.run(|| command().map_err(|why| format!("packmaster {name}: {}", error_text(&why))));
+    if changes_services {
+        packmaster_server::sudo::suggest_root_in_hint();
+    }
     code
 }
 

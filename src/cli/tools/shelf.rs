@@ -13,6 +13,7 @@ use indicatif::ProgressBar;
 use packmaster_core::shelf::{Scan, ScanItem, ScanResult, ScanStepResult};
 use packmaster_core::storage::DiskFile;
 use packmaster_server::errln;
+use packmaster_server::report::ReportOption;
 use past::PointInTime;
 
 use crate::tools::{error_text, progress_bar};
@@ -63,7 +64,7 @@ Examples: packmaster shelf log --limit 20 site.durus
     Log(log::Args),
     /// Repair a damaged file from a copy or by its own hashes; the old bytes are kept
     #[command(after_help = "Example: packmaster shelf repair site.durus --from backup.durus")]
-    Repair(repair::Args),
+    Repair(Reported<repair::Args>),
     /// List what is lost in a damaged file that no copy can repair, and write everything else to a new file
     #[command(after_help = "\
 With only FILE, it lists the objects that are or may be affected, and prints the command that writes the new file.
@@ -77,6 +78,8 @@ Examples: packmaster shelf salvage site.durus
         /// If the file ends with an incomplete transaction, keep that piece in FILE.torn-OFFSET and cut it off
         #[arg(long)]
         cut_torn: bool,
+        #[command(flatten)]
+        report: ReportOption,
     },
     /// Show one object: its class and state as text, without running any code
     #[command(after_help = "Example: packmaster shelf show site.durus 0")]
@@ -98,12 +101,12 @@ Examples: packmaster shelf diff backup.durus site.durus
     #[command(
         after_help = "Example: packmaster shelf export site.durus yesterday.durus --at-time 24h"
     )]
-    Export(export::Args),
+    Export(Reported<export::Args>),
     /// Create a Durus file from a running server, an SQLite storage, or a file of Durus 3.7 or older
     #[command(after_help = "\
 Examples: packmaster shelf import old.durus site.durus
           packmaster shelf import 127.0.0.1:2972 site.durus")]
-    Import(import::Args),
+    Import(Reported<import::Args>),
     /// Serve a file read-only, as it is or as it was, to any Durus client
     #[command(
         after_help = "Example: packmaster shelf serve site.durus --at-time 24h --listen 127.0.0.1:2999"
@@ -111,23 +114,50 @@ Examples: packmaster shelf import old.durus site.durus
     Serve(serve::Args),
     /// Remove objects that the root does not reach, in a file that no server uses; the old file is kept as FILE.prepack
     #[command(after_help = "Example: packmaster shelf pack site.durus")]
-    Pack { file: PathBuf },
+    Pack {
+        file: PathBuf,
+        #[command(flatten)]
+        report: ReportOption,
+    },
+}
+
+/// The arguments of a command that writes a file.
+#[derive(Debug, clap::Args)]
+struct Reported<T: clap::Args> {
+    #[command(flatten)]
+    args: T,
+    #[command(flatten)]
+    report: ReportOption,
+}
+
+fn write(report: ReportOption, command: impl FnOnce() -> Result<bool>) -> ExitCode {
+    report.run(|| command().map_err(|error| error_text(&error)))
 }
 
 pub fn run(args: Args) -> ExitCode {
     let result = match args.verb {
         Verb::Verify(args) => verify::verify_and_print_result(&args),
         Verb::Log(args) => log::list_transactions(&args).map(|()| 0),
-        Verb::Repair(args) => repair::repair_damaged_file(&args).map(|()| 0),
+        Verb::Repair(Reported { args, report }) => {
+            return write(report, || repair::repair_damaged_file(&args));
+        }
         Verb::Salvage(args) => salvage::salvage_damaged_file(&args).map(|()| 0),
-        Verb::Adopt { file, cut_torn } => adopt::add_hash_chain(&file, cut_torn).map(|()| 0),
-        Verb::Pack { file } => pack::pack_file_offline(&file).map(|()| 0),
+        Verb::Adopt { file, cut_torn, report } => {
+            return write(report, || adopt::add_hash_chain(&file, cut_torn).map(|()| true));
+        }
+        Verb::Pack { file, report } => {
+            return write(report, || pack::pack_file_offline(&file).map(|()| true));
+        }
         Verb::Show(args) => versions::print_object_state(&args).map(|()| 0),
         Verb::History(args) => versions::print_object_history(&args).map(|()| 0),
         Verb::Blame(args) => versions::print_blame(&args).map(|()| 0),
         Verb::Diff(args) => diff::print_object_differences(&args).map(|()| 0),
-        Verb::Export(args) => export::export(&args).map(|()| 0),
-        Verb::Import(args) => import::import(&args).map(|()| 0),
+        Verb::Export(Reported { args, report }) => {
+            return write(report, || export::export(&args).map(|()| true));
+        }
+        Verb::Import(Reported { args, report }) => {
+            return write(report, || import::import(&args).map(|()| true));
+        }
         Verb::Serve(args) => serve::serve_file_read_only(&args).map(|()| 0),
     };
     match result {

@@ -260,6 +260,7 @@ impl EnrolmentDirectory {
         let mut run = Command::new(&program);
         run.args([command, "--config"]).arg(self.configuration()).args(more);
         run.env_remove(super::token::VARIABLE);
+        crate::report::end_before_exec();
         file_error(&program, run.exec())
     }
 

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use anyhow::{Result, bail, ensure};
 use packmaster_core::admin::render::shell::{printable, quoted};
+use packmaster_core::datadir::identity::read_cluster_and_node;
 use slog::{Discard, Logger, o};
 
 use super::command::{FormationRule, begin, load_transport_security};
@@ -15,14 +16,14 @@ use super::server::runtime;
 use crate::config::{Config, Log};
 use crate::disk::posix::PosixDisk;
 use crate::outln;
+use crate::report::ReportOption;
 use crate::root;
 use crate::runtime::run_loop::Clock;
-use crate::system::print_error_and_fail;
 use crate::telemetry;
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Verb {
-    /// Create a cluster with this node as its only member; run it once, as the user that runs the node
+    /// Create a cluster with this node as its only member; run it as the user that runs the node
     #[command(
         after_help = "The configuration must have `join`, or list only this node. The command sets up the empty data \
         directory, imports the file in `import` if there\nis one, and exits.\nThen start this node and the others, and \
@@ -36,27 +37,39 @@ pub enum Verb {
         /// Override a key of the configuration
         #[arg(long = "set", value_name = "KEY=VALUE")]
         overrides: Vec<String>,
+        #[command(flatten)]
+        report: ReportOption,
     },
 }
 
-/// Exit status: 0 if the cluster was formed, otherwise 1.
-pub fn run(Verb::Init { config, overrides }: Verb) -> ExitCode {
-    let loaded = Config::load(&config, &overrides).map_err(anyhow::Error::from);
-    match loaded.and_then(|loaded| {
-        create_one_node_cluster(&loaded, &config).map(|()| loaded.join.is_some())
-    }) {
-        Ok(has_join) => {
-            let start = command_line("node", &config, &overrides);
-            outln!("The cluster is created. Start its first node, with systemd or with: {start}");
-            if has_join {
-                outln!(
-                    "Then start the other nodes. `packmaster ctl status` shows the command that adds each node."
-                );
-            }
-            ExitCode::SUCCESS
-        }
-        Err(error) => print_error_and_fail("packmaster", error),
+/// Exit status: 0 if the directory belongs to the cluster, otherwise 1.
+pub fn run(Verb::Init { config, overrides, report }: Verb) -> ExitCode {
+    report.run(|| initialise(&config, &overrides).map_err(|why| format!("packmaster: {why}")))
+}
+
+/// Returns whether the cluster is new.
+fn initialise(file: &Path, overrides: &[String]) -> Result<bool> {
+    let config = Config::load(file, overrides)?;
+    let start = command_line("node", file, overrides);
+    root::refuse_in_directory_of_user(&config.data)?;
+    let disk = PosixDisk::read_only(&config.data);
+    if identity::is_first_start_complete(&disk)? {
+        let data = config.data.display();
+        let (cluster, _) = read_cluster_and_node(&disk)?.unwrap_or_default();
+        ensure!(cluster == config.cluster, "{data} belongs to the cluster {}", printable(&cluster));
+        outln!(
+            "{data} belongs to the cluster already. Start its node, with systemd or with: {start}"
+        );
+        return Ok(false);
     }
+    create_one_node_cluster(&config, file)?;
+    outln!("The cluster is created. Start its first node, with systemd or with: {start}");
+    if config.join.is_some() {
+        outln!(
+            "Then start the other nodes. `packmaster ctl status` shows the command that adds each node."
+        );
+    }
+    Ok(true)
 }
 
 pub(super) fn command_line(command: &str, config: &Path, overrides: &[String]) -> String {
@@ -77,7 +90,6 @@ pub fn import_database_file(config: &Config) -> Result<()> {
 }
 
 fn create_one_node_cluster(config: &Config, file: &Path) -> Result<()> {
-    root::refuse_in_directory_of_user(&config.data)?;
     ensure!(
         config.join.is_some() || config.members.len() == 1,
         "this configuration has a list of members, so the cluster is created as soon as all of them run: start them \
@@ -86,11 +98,6 @@ fn create_one_node_cluster(config: &Config, file: &Path) -> Result<()> {
     ensure!(
         config.me().role == packmaster_core::control::Role::Voter,
         "the first node of a cluster must be a voter: remove `role` from its configuration"
-    );
-    ensure!(
-        !identity::is_first_start_complete(&PosixDisk::read_only(&config.data))?,
-        "{} belongs to a cluster already: start the node with `packmaster node`",
-        config.data.display()
     );
     let place = StartPlace::new(config, file)?;
     if let Some(end) = place.check(None)? {

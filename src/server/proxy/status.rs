@@ -56,8 +56,15 @@ pub fn local_proxies() -> Vec<LocalProxyStatus> {
     find_local_proxies(None).0.into_iter().map(describe).collect()
 }
 
-pub fn reload(address: Option<&str>) -> ExitCode {
+/// The result of a command for several proxies, as `ReportOption` takes it.
+fn outcome(command: &str, has_changed: bool, errors: &[String]) -> Result<bool, String> {
+    let lines = errors.iter().map(|why| format!("packmaster proxy {command}: {why}"));
+    if errors.is_empty() { Ok(has_changed) } else { Err(Vec::from_iter(lines).join("\n")) }
+}
+
+pub fn reload(address: Option<&str>) -> Result<bool, String> {
     let (found, mut errors) = find_local_proxies(address);
+    let has_changed = found.iter().any(|(report, _)| !report.status.draining);
     for (ProxyStatusReport { pid, status, .. }, stream) in found {
         if status.draining {
             errln!("process {pid} is draining, and stays as it is");
@@ -74,8 +81,7 @@ pub fn reload(address: Option<&str>) -> ExitCode {
             Err(why) => errors.push(format!("process {pid} {why}")),
         }
     }
-    errors.iter().for_each(|why| errln!("packmaster proxy reload: {why}"));
-    ExitCode::from(u8::from(!errors.is_empty()))
+    outcome("reload", has_changed, &errors)
 }
 
 fn reload_proxy_and_wait(
@@ -107,8 +113,9 @@ fn reload_proxy_and_wait(
         .into())
 }
 
-pub fn accept_rollback(address: &str) -> ExitCode {
+pub fn accept_rollback(address: &str) -> Result<bool, String> {
     let (found, mut errors) = find_local_proxies(Some(address));
+    let has_changed = found.iter().any(|(report, _)| report.status.refuses_rollback);
     for (ProxyStatusReport { pid, status, .. }, mut stream) in found {
         if status.ready || status.draining {
             errln!("process {pid} refuses no master: nothing has changed");
@@ -124,8 +131,7 @@ pub fn accept_rollback(address: &str) -> ExitCode {
             errors.push(format!("process {pid} is still not ready: see `packmaster proxy status`"));
         }
     }
-    errors.iter().for_each(|why| errln!("packmaster proxy accept-rollback: {why}"));
-    ExitCode::from(u8::from(!errors.is_empty()))
+    outcome("accept-rollback", has_changed, &errors)
 }
 
 fn becomes_ready(pid: u32) -> bool {

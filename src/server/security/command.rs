@@ -13,7 +13,8 @@ use super::revoke::{
 use super::{
     Authority, DAY, NewCertificate, PemFilePaths, Result, Role, SecurityError, owner_pem_paths,
 };
-use crate::system::print_error_and_fail;
+use crate::outln;
+use crate::report::ReportOption;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -26,6 +27,8 @@ pub struct Args {
     /// cluster
     #[arg(long, global = true, default_value = "certs", value_name = "DIR")]
     dir: PathBuf,
+    #[command(flatten)]
+    report: ReportOption,
     #[command(subcommand)]
     verb: Verb,
 }
@@ -106,25 +109,25 @@ enum Verb {
 }
 
 /// Exit status: 0, or 1 if something is wrong.
-pub fn run(args: Args) -> ExitCode {
-    let done = match &args.verb {
-        Verb::Init { cluster } => create_authority(&args.dir, cluster),
-        Verb::Node { name, hosts, days } => issue(&args.dir, Role::Node, name, hosts, *days),
-        Verb::Client { name, days } => issue(&args.dir, Role::Client, name, &[], *days),
-        Verb::Proxy { name, days } => issue(&args.dir, Role::Proxy, name, &[], *days),
-        Verb::Admin { name, role, days } => issue(&args.dir, *role, name, &[], *days),
-        Verb::Renew { of, days } => renew(&args.dir, of, *days),
-        Verb::Revoke { of } => revoke(&args.dir, of),
-        Verb::Show { path: Some(path) } => describe_cert_directory(path),
-        Verb::Show { path: None } => describe_all_certificates(&args.dir),
+pub fn run(Args { dir, report, verb }: Args) -> ExitCode {
+    report.run(|| run_verb(&dir, &verb).map_err(|why| format!("packmaster cert: {why}")))
+}
+
+/// Returns whether anything has changed.
+fn run_verb(dir: &Path, verb: &Verb) -> Result<bool> {
+    let (text, has_changed) = match verb {
+        Verb::Init { cluster } => create_authority(dir, cluster)?,
+        Verb::Node { name, hosts, days } => (issue(dir, Role::Node, name, hosts, *days)?, true),
+        Verb::Client { name, days } => (issue(dir, Role::Client, name, &[], *days)?, true),
+        Verb::Proxy { name, days } => (issue(dir, Role::Proxy, name, &[], *days)?, true),
+        Verb::Admin { name, role, days } => (issue(dir, *role, name, &[], *days)?, true),
+        Verb::Renew { of, days } => (renew(dir, of, *days)?, true),
+        Verb::Revoke { of } => revoke(dir, of)?,
+        Verb::Show { path: Some(path) } => (describe_cert_directory(path)?, false),
+        Verb::Show { path: None } => (describe_all_certificates(dir)?, false),
     };
-    match done {
-        Ok(text) => {
-            crate::outln!("{text}");
-            ExitCode::SUCCESS
-        }
-        Err(error) => print_error_and_fail("packmaster cert", error),
-    }
+    outln!("{text}");
+    Ok(has_changed)
 }
 
 /// The `--dir` option for a suggested command; empty for the default directory.
@@ -136,15 +139,19 @@ fn dir_option_text(dir: &Path) -> String {
     }
 }
 
-fn create_authority(dir: &Path, cluster: &str) -> Result<String> {
-    Authority::create(dir, cluster)?;
+fn create_authority(dir: &Path, cluster: &str) -> Result<(String, bool)> {
+    let is_new = !Authority::open(dir).is_ok_and(|authority| authority.cluster() == cluster);
+    if is_new {
+        Authority::create(dir, cluster)?;
+    }
     let name = dir.display();
     let option = dir_option_text(dir);
-    Ok(format!(
+    let text = format!(
         "{name} has the certificate authority (CA) of cluster {cluster}. Anyone who reads {name}/ca.key can access the \
          cluster: keep it on a safe machine.\nNext, for each member and administrator:\n  packmaster cert{option} node \
          NAME\n  packmaster cert{option} admin NAME --role viewer|operator|admin"
-    ))
+    );
+    Ok((text, is_new))
 }
 
 fn issue(dir: &Path, role: Role, name: &str, hosts: &[String], days: u32) -> Result<String> {
@@ -201,21 +208,22 @@ fn renew(dir: &Path, of: &str, days: Option<u32>) -> Result<String> {
 
 /// Revokes in a CA directory that a node manages. The nodes fetch the list by themselves, and the certificate may
 /// have been issued by another node.
-fn revoke_in_node_managed_ca(dir: &Path, of: &str) -> Result<String> {
+fn revoke_in_node_managed_ca(dir: &Path, of: &str) -> Result<(String, bool)> {
     let authority = Authority::open(dir)?;
     let serials = serials_of_owner(dir, of);
-    match CertificateSubject::find(dir, of).and_then(|owner| authority.revoke(&owner)) {
+    let count = match CertificateSubject::find(dir, of).and_then(|owner| authority.revoke(&owner)) {
         Err(error) if serials.is_empty() => return Err(error),
-        _ => authority.revoke_serials(&serials)?,
+        own => own.unwrap_or(0) + authority.revoke_serials(&serials)?,
     };
-    Ok(format!(
+    let text = format!(
         "All certificates of {} are revoked. The nodes fetch the revocation list within seconds, as long as this node \
          is running.",
         quoted(of)
-    ))
+    );
+    Ok((text, count > 0))
 }
 
-fn revoke(dir: &Path, of: &str) -> Result<String> {
+fn revoke(dir: &Path, of: &str) -> Result<(String, bool)> {
     if is_managed_by_node(dir) {
         return revoke_in_node_managed_ca(dir, of);
     }
@@ -229,12 +237,13 @@ fn revoke(dir: &Path, of: &str) -> Result<String> {
         1 => "1 certificate is revoked.".to_owned(),
         _ => format!("{count} certificates are revoked."),
     };
-    Ok(format!(
+    let text = format!(
         "{identity}: {all}\nNow copy the revocation list to every node, which then closes the affected connections \
          within a minute:\n  scp {} HOST:/etc/packmaster/tls/\nFor a new certificate: packmaster cert{option} renew {}",
         quoted(&list.to_string_lossy()),
         quoted(of)
-    ))
+    );
+    Ok((text, count > 0))
 }
 
 fn describe_cert_directory(path: &Path) -> Result<String> {

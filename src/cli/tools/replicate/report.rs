@@ -40,6 +40,7 @@ pub(super) fn print_round(
             "outcome": if stale.is_some() { "stale" } else { "in step" }, "stale": stale.is_some(),
             "node": provenance.map(|source| &source.node).filter(|node| !node.is_empty()), "way": way, "kept": kept,
             "transactions": report.transactions,
+            "changed": !matches!(report.way, UpdateMethod::InStep | UpdateMethod::Ahead) || report.cut.is_some(),
             "moved_bytes": report.moved, "file_bytes": report.len, "unfinished_bytes": report.unfinished,
             "seq": newest.map(|(seq, _)| seq), "time": time, "cut": report.cut, "seconds": took.as_secs_f64(),
         });

@@ -1,7 +1,5 @@
 //! `packmaster join`: sets this host up as a node, a proxy or an administrator's host, according to a token.
 
-use std::io::ErrorKind;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -21,15 +19,16 @@ use packmaster_server::enrolment::redeem::{
     has_redeemed, is_invitees_directory, redeem, redeem_for_address,
 };
 use packmaster_server::enrolment::token::{self, certified_role, role_name};
+use packmaster_server::report::ReportOption;
 use packmaster_server::runtime::systemd::own_unit_name;
 use packmaster_server::security::Role as Certified;
 use packmaster_server::{errln, outln, proxy};
 
 use super::addresses::AddressOptions;
 use super::{
-    check_addresses, check_service_conflicts, claim_to_start, directories_to_be_created,
-    exit_code_advising_root, exit_code_of, has_data, imported, ports, quoted_path,
-    refuse_unusable_directory, remove_unused_new_dirs, service, write_node_config,
+    check_addresses, check_service_conflicts, claim_to_start, directories_to_be_created, has_data,
+    imported, ports, quoted_path, refuse_unusable_directory, remove_unused_new_dirs,
+    run_and_report, service, write_node_config,
 };
 use crate::client::host::{self, Purpose};
 use crate::client::units::SystemdUnit;
@@ -79,6 +78,8 @@ pub struct Args {
     /// For a proxy: as in `packmaster proxy`
     #[arg(long = "set", value_name = "KEY=VALUE", hide = true, conflicts_with = "service")]
     overrides: Vec<String>,
+    #[command(flatten)]
+    report: ReportOption,
 }
 
 impl Args {
@@ -96,11 +97,11 @@ impl Args {
 }
 
 pub fn run(args: &Args) -> ExitCode {
-    let exit = if args.service { exit_code_advising_root } else { exit_code_of };
-    exit("join", join_cluster(args))
+    run_and_report("join", args.report, args.service, || join_cluster(args))
 }
 
-fn join_cluster(args: &Args) -> Result<()> {
+/// Returns whether anything has changed, unless this process becomes the node or proxy.
+fn join_cluster(args: &Args) -> Result<bool> {
     args.address_options().validate()?;
     let given = args.token_file.as_ref().or(args.token.as_ref()).filter(|given| !given.is_empty());
     let token = given.map(|given| token::read(given)).transpose()?;
@@ -169,7 +170,7 @@ fn set_up_and_start_proxy(
     home: &EnrolmentDirectory,
     token: Option<&Token>,
     args: &Args,
-) -> Result<()> {
+) -> Result<bool> {
     ensure!(args.peer.is_none(), "a proxy has no peer port: leave out --peer");
     let mut listen = args.listen.clone();
     if args.host.is_some() || args.port.is_some() {
@@ -210,22 +211,23 @@ fn set_up_and_start_proxy(
     Err(home.exec("proxy", &options).into())
 }
 
-fn fetch_admin_certificate(home: &EnrolmentDirectory, token: &Token) -> Result<()> {
-    if !has_redeemed(home, token) {
+fn fetch_admin_certificate(home: &EnrolmentDirectory, token: &Token) -> Result<bool> {
+    let is_new = !has_redeemed(home, token);
+    if is_new {
         redeem(home, token)?;
     }
     let role = role_name(token.role());
     errln!("{} is {role} of {}. To use `packmaster ctl`, run:", token.name, token.cluster);
     let nodes = packmaster_core::admin::render::shell::quoted(&home.metadata()?.nodes.join(","));
     outln!("export PACKMASTER_TLS={} PACKMASTER_NODES={nodes}", quoted_path(&home.tls()));
-    Ok(())
+    Ok(is_new)
 }
 
 fn set_up_and_start_node(
     home: &EnrolmentDirectory,
     token: Option<&Token>,
     args: &Args,
-) -> Result<()> {
+) -> Result<bool> {
     ensure!(
         args.overrides.is_empty(),
         "--set is for a proxy: edit a node's packmaster.toml instead"
@@ -314,14 +316,10 @@ fn planned_peer_address(token: &Token, args: &Args, taken: &[u16]) -> Option<Str
 fn ensure_peer_port_is_free(raw: &RawConfig) -> Result<()> {
     let Some(peer) = &raw.listen.peer else { return Ok(()) };
     ensure!(
-        !is_address_in_use(peer),
+        !ports::is_in_use(peer),
         "the address {peer} for other nodes is in use: repeat the command with another --port or --peer"
     );
     Ok(())
-}
-
-fn is_address_in_use(address: &str) -> bool {
-    TcpListener::bind(address).is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
 }
 
 /// Warns if another member runs on this host. Several nodes on loopback are a trial, and need no warning.
@@ -329,7 +327,7 @@ fn warn_of_shared_host(home: &EnrolmentDirectory) -> Result<()> {
     let own = home.read_node()?.advertise.unwrap_or_default();
     // After a reinstallation the cluster still lists this host's former node, but nothing has that node's port.
     let runs_here = |peer: &String| {
-        host_and_port(peer).is_some_and(|(host, _)| host == own) && is_address_in_use(peer)
+        host_and_port(peer).is_some_and(|(host, _)| host == own) && ports::is_in_use(peer)
     };
     if own != LOOPBACK && home.metadata()?.nodes.iter().any(runs_here) {
         errln!(

@@ -27,13 +27,13 @@ use packmaster_server::enrolment::markers::MarkerKind;
 use packmaster_server::enrolment::records::Records;
 use packmaster_server::enrolment::{copy, mount_mark, original};
 use packmaster_server::node::datadir::last_commit::lacks_last_commit_of;
+use packmaster_server::report::ReportOption;
 use packmaster_server::system::{user_name, with_suffix};
 use packmaster_server::{errln, outln};
 
 use super::leftovers::Leftovers;
 use super::{
-    create_and_lock_directory, exit_code_advising_root, quoted_path, refuse_unusable_directory,
-    stock_server,
+    create_and_lock_directory, quoted_path, refuse_unusable_directory, run_and_report, stock_server,
 };
 use crate::client::host::{self, Purpose, RunningNode};
 use crate::client::process;
@@ -61,14 +61,25 @@ pub struct Args {
     /// Remove all other members; they stop
     #[arg(long)]
     yes: bool,
+    #[command(flatten)]
+    report: ReportOption,
 }
 
 pub fn run(args: &Args) -> ExitCode {
-    exit_code_advising_root("leave", dissolve_cluster_and_export(args))
+    run_and_report("leave", args.report, true, || {
+        let home = host::find_directory(args.data.as_deref(), Purpose::Node)?;
+        let cluster = home.identity()?.cluster;
+        let usual = || home.path().with_file_name(format!("{cluster}-stock.durus"));
+        let file = args.file.clone().unwrap_or_else(usual);
+        if matches!(DirectoryKind::of(&home), DirectoryKind::Ended(End::Left)) && file.is_file() {
+            outln!("{} has left already. {} is not written again.", home.title(), file.display());
+            return Ok(false);
+        }
+        dissolve_cluster_and_export(home, file, args).map(|()| true)
+    })
 }
 
-fn dissolve_cluster_and_export(args: &Args) -> Result<()> {
-    let home = host::find_directory(args.data.as_deref(), Purpose::Node)?;
+fn dissolve_cluster_and_export(home: EnrolmentDirectory, file: PathBuf, args: &Args) -> Result<()> {
     refuse_unless_database(&home)?;
     let lost = lost_end::read(&PosixDisk::read_only(home.path()))?.unwrap_or_default();
     let is_complete =
@@ -78,8 +89,6 @@ fn dissolve_cluster_and_export(args: &Args) -> Result<()> {
         "this node is missing commits that it once had: start it, and see `packmaster status`"
     );
     let raw = home.read_node()?;
-    let usual = || home.path().with_file_name(format!("{}-stock.durus", raw.cluster));
-    let file = args.file.clone().unwrap_or_else(usual);
     let imported = home.metadata()?.original;
     let is_old_path =
         imported.as_ref().is_some_and(|it| original::resolve(&it.path) == original::resolve(&file));

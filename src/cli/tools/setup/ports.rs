@@ -1,5 +1,9 @@
 //! Keeps a new node or proxy off the port of a stopped one, whose applications would then commit to the wrong database.
 
+use std::io::ErrorKind;
+use std::net::TcpListener;
+use std::path::Path;
+
 use anyhow::{Result, bail, ensure};
 use packmaster_server::config::{Config, DurusAddress, RawProxy, host_and_port};
 use packmaster_server::enrolment::copy;
@@ -7,12 +11,19 @@ use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::enrolment::kind::{DirectoryKind, Standing};
 use packmaster_server::enrolment::markers::database_markers_in;
 use packmaster_server::system::{parent, quoted_path};
-use std::path::Path;
 
 use crate::client::{host, units};
 
+pub(super) fn is_in_use(address: &str) -> bool {
+    TcpListener::bind(address).is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
+}
+
 /// The ports on which the node or proxy of this directory serves clients.
 pub(super) fn client_ports(home: &EnrolmentDirectory) -> Vec<u16> {
+    client_addresses(home).iter().filter_map(|address| Some(host_and_port(address)?.1)).collect()
+}
+
+pub(super) fn client_addresses(home: &EnrolmentDirectory) -> Vec<String> {
     let of_node = || Some(home.read_node().ok()?.check().ok()?.listen.durus);
     let of_proxy =
         || Some(RawProxy::load(Some(&home.configuration()), &[]).ok()?.check().ok()?.durus);
@@ -25,7 +36,7 @@ pub(super) fn client_ports(home: &EnrolmentDirectory) -> Vec<u16> {
         )
     };
     let addresses = of_node().or_else(of_proxy).or_else(by_hand).unwrap_or_default();
-    addresses.iter().filter_map(|address| Some(host_and_port(&address.to_string())?.1)).collect()
+    addresses.iter().map(ToString::to_string).collect()
 }
 
 /// The ports of the installed units, and of the directories that are beside `home` or have their markers there.

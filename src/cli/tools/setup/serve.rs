@@ -23,6 +23,7 @@ use packmaster_server::node::admin::archiver::TAKEOVER_MARKER_FILE;
 use packmaster_server::node::datadir::prepare::check_import;
 use packmaster_server::node::init::import_database_file;
 use packmaster_server::outln;
+use packmaster_server::report::ReportOption;
 use packmaster_server::runtime::systemd::own_unit_name;
 use packmaster_server::security::Role;
 
@@ -30,8 +31,8 @@ use super::addresses::AddressOptions;
 use super::restore::{ServeRestoreArgs, UnfinishedRestore, refuse_if_unfinished};
 use super::{
     check_addresses, check_service_conflicts, claim_to_start, create_and_lock_directory,
-    directories_to_be_created, exit_code_advising_root, exit_code_of, imported, ports, quoted_path,
-    refuse_unusable_directory, remove_unused_new_dirs, service, stop, write_node_config,
+    directories_to_be_created, imported, ports, quoted_path, refuse_unusable_directory,
+    remove_unused_new_dirs, run_and_report, service, stop, write_node_config,
 };
 use crate::tools::shelf::{past, serve, verify};
 use crate::tools::split_dir_and_name;
@@ -47,6 +48,7 @@ const FALLBACK_PORT_COUNT: u16 = 20;
         + 1000]")),
     // `durus -s` takes abbreviated options, and these would have become ambiguous.
     mut_arg("address", |address| address.alias("ad")),
+    mut_arg("owner", |owner| owner.alias("o")),
     after_help = "\
 The first start imports the file into a directory next to it. The file gets another name, and its path becomes a \
 dead link; `packmaster leave` writes a current one. The same command starts the node again, and Ctrl-C stops it. \
@@ -88,6 +90,8 @@ pub struct Args {
     storage_class: Option<String>,
     #[command(flatten)]
     restore: ServeRestoreArgs,
+    #[command(flatten)]
+    report: ReportOption,
     #[arg(skip)]
     has_data_option: bool,
     #[arg(skip)]
@@ -105,13 +109,11 @@ pub fn run(mut args: Args) -> ExitCode {
             args.single.data = Some(packaged);
         }
     }
-    let exit = if args.service || args.stop { exit_code_advising_root } else { exit_code_of };
-    let result = match &file {
-        Some(file) if args.readonly => serve_read_only(&args.single, file),
+    run_and_report("serve", args.report, args.service || args.stop, || match &file {
+        Some(file) if args.readonly => serve_read_only(&args.single, file).map(|()| false),
         Some(file) => set_up_and_start_node(args, file),
         None => stop::stop_running_node(&args.single),
-    };
-    exit("serve", result)
+    })
 }
 
 /// A new directory lies beside the file itself, and not beside a link to it, which a deployment may delete.
@@ -148,7 +150,7 @@ impl Args {
     }
 }
 
-fn set_up_and_start_node(mut args: Args, file: &Path) -> Result<()> {
+fn set_up_and_start_node(mut args: Args, file: &Path) -> Result<bool> {
     args.address_options().validate()?;
     if args.service {
         service::check_systemd_is_usable()?;

@@ -2,8 +2,9 @@
 //!
 //! `host` checks systemd, `place` chooses the unit and `user` its user, `text` composes it,
 //! `environment` knows its variables, `start_record` says whether it needs a restart, and `wait` follows its start.
-//! `moving` lets a unit follow its directory.
+//! `moving` lets a unit follow its directory, and `change` tells whether a command has changed anything.
 
+mod change;
 mod environment;
 mod host;
 mod moving;
@@ -23,16 +24,18 @@ use packmaster_server::enrolment::database_mark::DatabaseMark;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::enrolment::records::Records;
 use packmaster_server::enrolment::{copy, mount_mark, original};
+use packmaster_server::report::ReportOption;
 use packmaster_server::system::{parent, user_name};
 use packmaster_server::{errln, outln, sudo};
 use rustix::process::{Pid, geteuid};
 
+use self::change::changes_installation;
 pub(super) use self::host::check_systemd_is_usable;
 pub(crate) use self::moving::move_left_unit;
 pub(super) use self::place::{packaged_directory, refuse_temporary_place, unmounted_directory};
 pub use self::start_record::record_own_start;
 use self::text::SystemdUnitSpec;
-use super::{exit_code_advising_root, quoted_path};
+use super::{quoted_path, run_and_report};
 use crate::client::host::{Purpose, find_directory};
 use crate::client::units::SystemdUnit;
 use crate::client::{process, version_mismatch_in};
@@ -60,23 +63,32 @@ pub struct Args {
     /// directory of an archive
     #[arg(long, conflicts_with_all = ["print", "remove"])]
     common_user: bool,
+    #[command(flatten)]
+    report: ReportOption,
 }
 
 pub fn run(args: &Args) -> ExitCode {
-    let result =
-        if args.remove { uninstall_service(args.data.as_deref()) } else { install_service(args) };
-    exit_code_advising_root("service", result)
+    run_and_report("service", args.report, true, || {
+        if args.remove {
+            return uninstall_service(args.data.as_deref());
+        }
+        let home = find_directory(args.data.as_deref(), Purpose::InstallService)?;
+        super::refuse_unusable_directory(&home)?;
+        if args.print {
+            return print_unit(&home).map(|()| false);
+        }
+        changes_installation(&home, || install_service(home.clone(), args))
+    })
 }
 
-fn install_service(args: &Args) -> Result<()> {
-    let home = find_directory(args.data.as_deref(), Purpose::InstallService)?;
-    super::refuse_unusable_directory(&home)?;
-    if args.print {
-        let unit = place::existing_or_new_unit(&home)?;
-        let plan = SystemdUnitSpec::new(unit, user::owner_of(home.path())?)?;
-        outln!("{}", plan.render_unit_file()?.trim_end());
-        return Ok(());
-    }
+fn print_unit(home: &EnrolmentDirectory) -> Result<()> {
+    let unit = place::existing_or_new_unit(home)?;
+    let plan = SystemdUnitSpec::new(unit, user::owner_of(home.path())?)?;
+    outln!("{}", plan.render_unit_file()?.trim_end());
+    Ok(())
+}
+
+fn install_service(home: EnrolmentDirectory, args: &Args) -> Result<()> {
     if args.common_user {
         check_common_user_allowed(&home)?;
     }
@@ -194,8 +206,12 @@ fn handle_failed_start(unit: &SystemdUnit, is_first: bool, error: &anyhow::Error
     )
 }
 
-/// Installs and starts the service for `--service`, and waits until it is ready.
-pub(super) fn install_start_and_wait(home: &EnrolmentDirectory) -> Result<()> {
+/// Installs and starts the service for `--service`, and waits until it is ready. Returns whether it has changed.
+pub(super) fn install_start_and_wait(home: &EnrolmentDirectory) -> Result<bool> {
+    changes_installation(home, || install_and_await_cluster(home))
+}
+
+fn install_and_await_cluster(home: &EnrolmentDirectory) -> Result<()> {
     let is_first = moving::own_or_left_unit(home).is_none();
     let plan = write_and_enable_unit(home, is_first)?;
     user::warn_if_backup_cannot_reach(&plan);
@@ -396,7 +412,8 @@ fn stop_unit(unit: &SystemdUnit) -> Result<()> {
     Ok(())
 }
 
-fn uninstall_service(given: Option<&Path>) -> Result<()> {
+/// Returns whether there was a service.
+fn uninstall_service(given: Option<&Path>) -> Result<bool> {
     let home = match given {
         Some(directory) => EnrolmentDirectory::new(directory)?,
         None => find_directory(None, Purpose::RemoveService)?,
@@ -408,7 +425,7 @@ fn uninstall_service(given: Option<&Path>) -> Result<()> {
             quoted_path(home.path())
         );
         outln!("{} is not installed as a service.", home.title());
-        return Ok(());
+        return Ok(false);
     };
     ensure!(
         unit.user.is_some() || geteuid().is_root(),
@@ -435,7 +452,7 @@ fn uninstall_service(given: Option<&Path>) -> Result<()> {
             quoted_path(home.path())
         );
     }
-    Ok(())
+    Ok(true)
 }
 
 fn remove_unit(unit: &SystemdUnit) -> Result<()> {

@@ -31,7 +31,8 @@ pub struct Args {
     pub from: Option<PathBuf>,
 }
 
-pub fn repair_damaged_file(args: &Args) -> Result<()> {
+/// Returns whether the file was changed.
+pub fn repair_damaged_file(args: &Args) -> Result<bool> {
     let (dir, name) = split_dir_and_name(&args.file)?;
     let path = args.file.display();
     let disk = PosixDisk::new(dir);
@@ -54,7 +55,7 @@ pub fn repair_damaged_file(args: &Args) -> Result<()> {
         && let Some(kept) = set_aside::read(&disk)?.filter(|kept| kept.is_all)
         && let Some(copy) = &copy
     {
-        return reconstruct_set_aside_file(&disk, &kept, copy, &path.to_string());
+        return reconstruct_set_aside_file(&disk, &kept, copy, &path.to_string()).map(|()| true);
     }
     let is_changed = match &copy {
         Some(copy) if is_current => repair_current_file(&disk, name, copy, args)?,
@@ -68,7 +69,7 @@ pub fn repair_damaged_file(args: &Args) -> Result<()> {
     } else {
         outln!("{path}: there is nothing to repair");
     }
-    Ok(())
+    Ok(is_changed)
 }
 
 /// Repairs a node's current file, and appends the end that it has lost. Returns whether the file was changed.

@@ -77,6 +77,7 @@ pub fn salvage_damaged_file(args: &Args) -> Result<()> {
         (false, _) => "listed",
     };
     json["outcome"] = json!(outcome);
+    json["changed"] = json!(is_done);
     json["next"] = json!(next);
     match args.output {
         OutputFormat::Table => outln!("{text}"),
