@@ -81,7 +81,7 @@ pub fn run(options: &Options) {
 fn under_load(cluster: &Cluster, live: &[u64], before_s: f64) -> ([f64; 10], f64) {
     let old: Vec<PathBuf> =
         cluster.nodes.iter().map(|node| node.file().canonicalize().expect("its file")).collect();
-    cluster.ctl(&["config", "set", "keep.bytes", "1"]).done();
+    cluster.ctl(&["config", "set", "keep.bytes", "1B"]).done();
     let load = Load::start(&cluster.nodes, live);
     // The looks at the status take their share of the machine before the pack, too.
     let until = monotonic() + before_s;

@@ -118,7 +118,7 @@ impl Run {
 
     fn remove_old_files(&mut self) {
         self.stage("removal of the old files", 0, |run| {
-            run.cluster.ctl(&["config", "set", "keep.bytes", "1"]).done();
+            run.cluster.ctl(&["config", "set", "keep.bytes", "1B"]).done();
             let is_kept = || run.cluster.nodes.iter().any(|node| node.data.join(FIRST).exists());
             let is_open = || run.cluster.pids().into_iter().any(has_removed_file);
             run.wait_for("their removal", |_| !is_kept() && !is_open());

@@ -132,7 +132,7 @@ fn stalls(program: &Path, file: &Path) -> [f64; 6] {
     (0..).zip(&disks).for_each(|(node, disk)| cluster.move_node(node, disk.path()));
     cluster.start_node(0, "join --data data");
     // Each node then removes its old file.
-    cluster.ctl("config set keep.bytes 1");
+    cluster.ctl("config set keep.bytes 1B");
     let [(join, first_ms), (_, second_ms)] =
         [1, 2].map(|node| while_committing(cluster.proxy, || cluster.join(node)));
     cluster.kill(2);

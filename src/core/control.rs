@@ -89,7 +89,8 @@ pub use requester::Requester;
 pub use rescue::disk_uuid_after_rescue;
 pub(crate) use rescue::is_successor;
 pub use settings::{
-    ARCHIVE, ARCHIVE_RECIPIENT, ARCHIVE_URL, PACK_ON_LOW_SPACE, Settings, check as check_setting,
+    ARCHIVE, ARCHIVE_RECIPIENT, ARCHIVE_URL, PACK_ON_LOW_SPACE, Settings, canonicalize_user_input,
+    check as check_setting, with_unit as setting_with_unit,
 };
 pub(crate) use state::{
     BuiltBase, HistoryEntry, LastPackEnd, LostTail, Pack, PackMarkResult, PendingElection,

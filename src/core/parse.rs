@@ -55,6 +55,15 @@ pub fn byte_size(text: &str) -> Result<u64, ParseError> {
     })
 }
 
+/// The shortest text with a unit that [`byte_size`] reads as exactly this size.
+pub fn exact_size_text(bytes: u64) -> String {
+    let binary = ["B", "KiB", "MiB", "GiB", "TiB"].into_iter().zip((0..).map(|n| 1024u64.pow(n)));
+    let decimal = ["kB", "MB", "GB", "TB"].into_iter().zip((1..).map(|n| 1000u64.pow(n)));
+    let fitting = binary.chain(decimal).filter(|(_, size)| bytes.is_multiple_of(*size));
+    let (unit, size) = fitting.max_by_key(|(_, size)| *size).expect("bytes fit any size");
+    format!("{}{unit}", bytes / size)
+}
+
 /// Reads "500ms", "1H", "1h 30min" or "7 days".
 pub fn duration(text: &str) -> Result<Duration, ParseError> {
     let text = text.trim();

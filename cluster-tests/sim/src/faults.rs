@@ -482,11 +482,11 @@ fn settings(rng: &mut Rng) -> Vec<(&'static str, String)> {
     let distance = |rng: &mut Rng| ("pack.min_distance", format!("{}s", rng.below(3)));
     let mut settings = match rng.below(20) {
         0..=2 => vec![("pack.garbage_share", rng.between(5, 60).to_string()), distance(rng)],
-        3 | 4 => vec![("pack.bytes", rng.between(2_000, 50_000).to_string()), distance(rng)],
+        3 | 4 => vec![("pack.bytes", format!("{}B", rng.between(2_000, 50_000))), distance(rng)],
         5 => vec![distance(rng)],
         6 => vec![("pack.hours", format!("{}-{}", rng.below(12), rng.between(12, 24)))],
         7 => vec![("pack.builders", rng.between(1, 4).to_string())],
-        8 => vec![("pack.rate", rng.between(100_000, 1_000_000).to_string())],
+        8 => vec![("pack.rate", format!("{}B", rng.between(100_000, 1_000_000)))],
         9 => vec![("keep.generations", rng.between(1, 4).to_string())],
         10 => vec![("keep.age", format!("{}s", rng.below(20)))],
         14 => vec![("turn.max", format!("{}s", rng.below(2)))],
@@ -495,7 +495,7 @@ fn settings(rng: &mut Rng) -> Vec<(&'static str, String)> {
             vec![("durability", value.to_string())]
         }
         12 | 13 => vec![("pack.master", "hand_over".to_string())],
-        _ => vec![("keep.bytes", rng.between(10_000, 500_000).to_string())],
+        _ => vec![("keep.bytes", format!("{}B", rng.between(10_000, 500_000)))],
     };
     if rng.chance(200) {
         settings.iter_mut().for_each(|(_, value)| *value = "default".to_string());

@@ -453,13 +453,18 @@ impl State {
             return refuse(reason, ctl("status", "Try again when this command reports healthy"));
         }
         let before = self.settings.get(name).cloned();
-        refuse_if(value == before, || format!("{name} is {} already", setting_value_text(&value)))?;
+        refuse_if(value == before, || {
+            format!("{name} is {} already", setting_value_text(name, &value))
+        })?;
         let changed = self.setting_changed(name);
         if *after != changed && !mutant!(LateSettingTaken) {
             return refuse_as_outdated("config show", stale_change_reason(name, *after, changed));
         }
-        let why =
-            format!("{name} = {}, was {}", setting_value_text(&value), setting_value_text(&before));
+        let why = format!(
+            "{name} = {}, was {}",
+            setting_value_text(name, &value),
+            setting_value_text(name, &before)
+        );
         match value {
             Some(value) => self.settings.insert(name.clone(), value),
             None => self.settings.remove(name),
@@ -482,11 +487,11 @@ fn pack_id_text(id: PackId) -> String {
     if id == PackId(0) { "none".into() } else { format!("pack {id}") }
 }
 
-fn setting_value_text(value: &Option<String>) -> &str {
+fn setting_value_text(name: &str, value: &Option<String>) -> String {
     match value {
-        None => settings::DEFAULT,
-        Some(text) if text.is_empty() => "empty",
-        Some(text) => text,
+        None => settings::DEFAULT.to_owned(),
+        Some(text) if text.is_empty() => "empty".to_owned(),
+        Some(text) => settings::with_unit(name, text),
     }
 }
 

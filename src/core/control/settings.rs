@@ -41,7 +41,10 @@ pub enum SettingValueType {
         min: u64,
         max: u64,
     },
-    Bytes,
+    Bytes {
+        /// A smaller number without a unit, other than 0, is more likely meant as MiB or GiB.
+        bare_min: u64,
+    },
     Duration,
     Hours,
     /// One of these words.
@@ -52,11 +55,14 @@ pub enum SettingValueType {
     Recipients,
 }
 
+const AMOUNT: SettingValueType = SettingValueType::Bytes { bare_min: 1_000_000 };
+const RATE: SettingValueType = SettingValueType::Bytes { bare_min: 64 << 10 };
+
 impl SettingValueType {
     fn allowed_values(&self) -> String {
         match self {
             Self::Number { min, max } => format!("a number from {min} to {max}"),
-            Self::Bytes => "a number of bytes, such as 500MB or 20GiB".into(),
+            Self::Bytes { .. } => "a number of bytes, such as 500MB or 20GiB".into(),
             Self::Duration => "a time in whole seconds, such as 90s, 12h or 7days".into(),
             Self::Hours => "a range of hours, such as 22-5".into(),
             Self::Choice(words) => words.join(" or "),
@@ -114,7 +120,7 @@ settings! {
     "pack.garbage_share", level 0, SettingValueType::Number { min: 0, max: 99 }, "percent", "0",
         "start a pack automatically when this share of the file is garbage; 0: never"
         => garbage_share: u64 = |given| given.number();
-    "pack.bytes", level 0, SettingValueType::Bytes, "bytes", "0",
+    "pack.bytes", level 0, AMOUNT, "bytes", "0",
         "start a pack automatically when this much was committed since the last pack; 0: never"
         => pack_bytes: u64 = |given| given.number();
     "pack.hours", level 0, SettingValueType::Hours, "UTC hours", "",
@@ -133,7 +139,7 @@ settings! {
         "last: the master builds after the slaves, and stays master; hand_over: a slave becomes master of the new \
          generation, and the old master builds afterwards"
         => hand_over: bool = |given| given.chosen_word() == HAND_OVER_CHOICE;
-    "pack.rate", level 0, SettingValueType::Bytes, "bytes a second", "0",
+    "pack.rate", level 0, RATE, "bytes a second", "0",
         "limit for what a pack reads and writes on each node, beyond what clients commit meanwhile; 0: no limit"
         => rate: u64 = |given| given.number();
     "keep.generations", level 0, SettingValueType::Number { min: 1, max: GENERATIONS_MAX }, "files", "",
@@ -142,13 +148,13 @@ settings! {
     "keep.age", level 0, SettingValueType::Duration, "time", "0s",
         "also keep older generations for this time after they were replaced; 0s: do not keep any for their age"
         => keep_age_us: u64 = |given| given.number() * 1_000_000;
-    "keep.bytes", level 0, SettingValueType::Bytes, "bytes", "0",
+    "keep.bytes", level 0, AMOUNT, "bytes", "0",
         "limit for the total size of older generations on each node; 0: no limit"
         => keep_bytes: u64 = |given| given.number();
     "scrub.every", level 0, SettingValueType::Duration, "time", "1day",
         "time between two complete verifications of each node's file; 0s: only when `ctl verify` asks for one"
         => scrub_every_ms: u64 = |given| given.number() * 1000;
-    "scrub.rate", level 0, SettingValueType::Bytes, "bytes a second", "16777216",
+    "scrub.rate", level 0, RATE, "bytes a second", "16777216",
         "limit for what a verification reads on each node; 0: no limit"
         => scrub_rate: u64 = |given| given.number();
     REPLACED_DISK_SETTING, level 0, SettingValueType::Choice(&["manual", AUTOMATIC]), "", "manual",
@@ -273,6 +279,10 @@ pub enum SettingError {
     Secret { name: &'static str, kind: SettingValueType },
     #[error("{name}: {}", ambiguous_duration_text(why))]
     Ambiguous { name: &'static str, why: ParseError },
+    #[error(
+        "{name}: the unit is missing: write {number}MiB or {number}GiB, or {number}B for bytes"
+    )]
+    NoSizeUnit { name: &'static str, number: String },
 }
 
 /// Settings are whole seconds, so milliseconds are not suggested.
@@ -289,7 +299,7 @@ fn all_setting_names() -> String {
     TABLE.map(|definition| definition.name).join(", ")
 }
 
-/// Like [`check`], for user input: also refuses ambiguous durations. The canonical text is what gets proposed, since
+/// Like [`check`], for user input: also refuses ambiguous durations and sizes. The canonical text is what gets proposed, since
 /// every version parses it the same way.
 pub fn canonicalize_user_input(name: &str, value: &str) -> Result<Option<String>, SettingError> {
     if let Some(SettingDefinition { name, kind: SettingValueType::Duration, .. }) = definition(name)
@@ -298,7 +308,24 @@ pub fn canonicalize_user_input(name: &str, value: &str) -> Result<Option<String>
     {
         return Err(SettingError::Ambiguous { name, why });
     }
+    let number = value.trim();
+    if let Some(&SettingDefinition { name, kind: SettingValueType::Bytes { bare_min }, .. }) =
+        definition(name)
+        && !number.ends_with(char::is_alphabetic)
+        && number.contains(|digit| matches!(digit, '1'..='9'))
+        && parse::byte_size(number).is_ok_and(|bytes| bytes < bare_min)
+    {
+        return Err(SettingError::NoSizeUnit { name, number: number.to_owned() });
+    }
     check(name, value)
+}
+
+/// A canonical text as people read and type it: a size has its unit, and stays exact.
+pub fn with_unit(name: &str, canonical: &str) -> String {
+    match (definition(name).map(|known| known.kind), canonical.parse()) {
+        (Some(SettingValueType::Bytes { .. }), Ok(bytes @ 1..)) => parse::exact_size_text(bytes),
+        _ => canonical.to_owned(),
+    }
 }
 
 /// Returns the canonical text of a value, or None for the default.
@@ -335,7 +362,7 @@ impl SettingValue {
                 let number = text.parse().ok().filter(|number| (min..=max).contains(number));
                 number.map(SettingValue::Number)
             }
-            SettingValueType::Bytes => parse::byte_size(text).ok().map(SettingValue::Number),
+            SettingValueType::Bytes { .. } => parse::byte_size(text).ok().map(SettingValue::Number),
             SettingValueType::Duration => parse_seconds(text).map(SettingValue::Duration),
             SettingValueType::Hours => HoursOfDay::parse(text).map(SettingValue::Hours),
             SettingValueType::Place => parse_archive_location(text).map(SettingValue::Text),
@@ -505,6 +532,25 @@ mod tests {
         assert_eq!((typed.keep_generations, typed.keep_age_us), (Some(3), 86_400_000_000));
         assert_eq!(typed.replace_after_ms, None);
         assert_eq!(set(&[(REPLACED_DISK_SETTING, AUTOMATIC)]).replace_after_ms, Some(600_000));
+    }
+
+    #[test]
+    fn a_small_size_needs_its_unit_unless_it_is_stored() {
+        for name in ["pack.bytes", "pack.rate", "keep.bytes", "scrub.rate"] {
+            for typed in ["1", " 20 ", "0.4", "1.5", "20_480"] {
+                let why = canonicalize_user_input(name, typed).unwrap_err().to_string();
+                assert!(why.contains("the unit is missing"), "{why}");
+            }
+            for typed in ["0", "20B", "20k", "1000000", "default"] {
+                assert_eq!(canonicalize_user_input(name, typed), check(name, typed));
+            }
+            assert_eq!(check(name, "20"), Ok(Some("20".into())));
+            for (stored, shown) in [("0", "0"), ("20", "20B"), ("1610612736", "1536MiB")] {
+                assert_eq!(with_unit(name, stored), shown);
+                assert_eq!(canonicalize_user_input(name, shown), Ok(Some(stored.into())));
+            }
+        }
+        assert_eq!(with_unit("pack.builders", "2"), "2");
     }
 
     #[test]

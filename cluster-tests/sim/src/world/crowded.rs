@@ -143,7 +143,7 @@ impl World {
         self.resize(master, stored_bytes + 3 * MIB);
         // The others may lack the old file by the time that the node returns.
         if self.rng.chance(500) {
-            self.set((master + 1) % self.options.nodes, "keep.bytes", "1");
+            self.set((master + 1) % self.options.nodes, "keep.bytes", "1B");
         }
         self.write_through_packs(1);
         self.start(master);

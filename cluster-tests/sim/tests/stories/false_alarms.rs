@@ -34,7 +34,7 @@ scenario!(
         let cluster = setup.changing_members().start_voters(4);
         cluster.commit(6);
         let master = cluster.master();
-        cluster.set("pack.rate", "1");
+        cluster.set("pack.rate", "1B");
         cluster.start_pack();
         cluster.pass(millis(500));
         cluster.force_removal(master, master);

@@ -16,7 +16,7 @@ fn has_switched(cluster: &Scenario, node: usize, old_generation: u64) -> bool {
 /// Returns when these nodes are ready, and only a pause holds the switch back.
 fn start_paused_pack(cluster: &mut Scenario, builders: &[usize]) -> StartedPack {
     let master = cluster.master();
-    cluster.set("pack.rate", "1");
+    cluster.set("pack.rate", "1B");
     let pack = cluster.start_pack();
     wait_for_phase(cluster, master, "mark");
     cluster.toggle_pause(master);
@@ -128,7 +128,7 @@ scenario!(
         let [master, ready, unready] = cluster.master_and_slaves();
         cluster.kill(unready);
         let pack = start_paused_pack(cluster, &[master, ready]);
-        cluster.set("pack.rate", "1");
+        cluster.set("pack.rate", "1B");
         cluster.bring_back(unready);
         cluster.pass(seconds(12));
         let late = if cluster.leader() == Some(ready) { master } else { ready };
@@ -159,7 +159,7 @@ scenario!(
         let [master, back, other] = cluster.master_and_slaves();
         cluster.kill(back);
         cluster.pack();
-        cluster.set("pack.rate", "1");
+        cluster.set("pack.rate", "1B");
         cluster.starve_jobs(true);
         cluster.bring_back(back);
         let is_unthrottled = cluster.happens_within(seconds(10), |it| has_switched(it, back, 1));

@@ -70,7 +70,7 @@ scenario!(
         cluster.commit(6);
         let master = cluster.master();
         cluster.unlink_object(master);
-        cluster.set("pack.rate", "1");
+        cluster.set("pack.rate", "1B");
         let pack = cluster.start_pack();
         cluster.wait_until("the master marks", is_marking);
         // Otherwise the master would be replaced as a stalled one.
@@ -101,7 +101,7 @@ scenario!(
         cluster.wait_for_equal_files();
         for round in 0..4 {
             // A rebase takes as long as one build.
-            cluster.set("pack.rate", "10000");
+            cluster.set("pack.rate", "10000B");
             let pack = cluster.start_pack();
             cluster.wait_until("the master marks", is_marking);
             if round == 0 {
@@ -135,7 +135,7 @@ scenario!(
         let cluster = setup.with_witness().start_voters(3);
         cluster.commit(6);
         let master = cluster.master();
-        cluster.set("pack.rate", "1");
+        cluster.set("pack.rate", "1B");
         cluster.start_pack();
         cluster.wait_until("the master marks", is_marking);
         cluster.kill(1 - master);

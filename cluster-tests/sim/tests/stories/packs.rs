@@ -146,7 +146,7 @@ scenario!(
         let cluster = setup.start_voters(3);
         cluster.commit(6);
         cluster.unlink_object(HOLDER);
-        cluster.set("pack.rate", "1");
+        cluster.set("pack.rate", "1B");
         let pack = cluster.start_pack();
         let is_marking =
             |cluster: &Scenario| cluster.ledger().says(cluster.master()).phase == "mark";
@@ -258,7 +258,7 @@ scenario!(
         let verb = |verb: PackVerb| Verb::Pack(Pack { verb: verb.into() });
         let cluster = setup.start_voters(3);
         cluster.commit(6);
-        cluster.set("pack.rate", "1");
+        cluster.set("pack.rate", "1B");
         let [leader, follower] = cluster.leader_and_followers();
         let pack = cluster.start_pack();
         cluster.pass(millis(100));

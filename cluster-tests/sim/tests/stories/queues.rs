@@ -155,7 +155,7 @@ scenario!(
     fn a_slow_master_stays_while_an_election_would_do_harm(setup: &mut Setup) {
         let cluster = start(setup);
         let master = cluster.master();
-        cluster.set("pack.rate", "1000");
+        cluster.set("pack.rate", "1000B");
         cluster.limit_disk(master, 4);
         cluster.start_import(PROXY, 4_000_000, 16);
         cluster.pass(seconds(2));

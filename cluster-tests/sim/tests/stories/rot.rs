@@ -18,7 +18,7 @@ scenario!(
         cluster.kill(absent);
         store_several_blocks(cluster);
         // Without the older file, the absent node cannot build the base itself.
-        cluster.set("keep.bytes", "1");
+        cluster.set("keep.bytes", "1B");
         cluster.pack();
         // Only checksums of full blocks are saved. So more is appended, until the base's last block is full.
         store_several_blocks(cluster);

@@ -22,7 +22,7 @@ fn pack(cluster: &Cluster, n: u32) {
 
 /// Otherwise the node keeps the files for the replica.
 fn keep_no_older_files(cluster: &Cluster) {
-    cluster.ctl(&["config", "set", "keep.bytes", "1"]).done();
+    cluster.ctl(&["config", "set", "keep.bytes", "1B"]).done();
 }
 
 #[test]

@@ -39,7 +39,7 @@ fn wait_generations(cluster: &Cluster, wanted: &[u64]) {
 #[test]
 fn the_state_before_a_restore_outlasts_limits_packs_and_restores_until_it_is_released() {
     let cluster = Cluster::start();
-    set(&cluster, "keep.bytes", "1");
+    set(&cluster, "keep.bytes", "1B");
     put(cluster.nodes[0].durus, 1);
     let early = seq(&cluster);
     put(cluster.nodes[0].durus, 2);
@@ -74,7 +74,7 @@ pub fn backup_of_generation_2(standby: &Standby) -> PathBuf {
 fn the_state_before_a_restore_is_also_kept_in_an_imported_backup() {
     let standby = Standby::new(None);
     let mut cluster = Builder::default().nodes(1).import(&backup_of_generation_2(&standby)).start();
-    set(&cluster, "keep.bytes", "1");
+    set(&cluster, "keep.bytes", "1B");
     put(cluster.nodes[0].durus, 1);
     let early = seq(&cluster);
     put(cluster.nodes[0].durus, 2);

@@ -330,7 +330,7 @@ fn long_run_a_member_that_is_down_does_not_lift_the_limit_for_old_generations() 
     let mut cluster = Cluster::start();
     let away = (cluster.master() + 1) % 3;
     let at_work = (away + 1) % 3;
-    cluster.ctl(&["config", "set", "keep.bytes", "1"]).done();
+    cluster.ctl(&["config", "set", "keep.bytes", "1B"]).done();
     cluster.kill(away);
     for number in 2..4 {
         load_some(&cluster, at_work);

@@ -148,7 +148,7 @@ fn long_run_a_full_disk_lasts_for_many_starts_and_a_long_raft_log() {
             wait_until_refused(&cluster);
         }
         for bytes in 1..=520 {
-            cluster.ctl(&["config", "set", "keep.bytes", &bytes.to_string()]).done();
+            cluster.ctl(&["config", "set", "keep.bytes", &format!("{bytes}B")]).done();
         }
         assert!(cluster.terminate(0).success());
         cluster.launch(0);

@@ -139,7 +139,7 @@ fn losing_one_raft_log_loses_no_acknowledged_setting() {
     let keep = cluster.master();
     let (lag, lose) = ((keep + 1) % 3, (keep + 2) % 3);
     cluster.stop(lag);
-    cluster.ctl(&["config", "set", "pack.bytes", "7777"]).done();
+    cluster.ctl(&["config", "set", "pack.bytes", "7777B"]).done();
     for i in [keep, lose, lag] {
         cluster.kill(i);
     }

@@ -142,6 +142,7 @@ fn mirror_live_cluster(
     let is_copied = |name: &str| !name.starts_with("pack.") && !name.starts_with("scrub.");
     for Setting { name, value, is_default, .. } in settings.settings.iter().cloned() {
         if !is_default && is_copied(&name) {
+            let value = packmaster_core::control::setting_with_unit(&name, &value);
             world.request(at, Verb::ConfigSet(admin::ConfigSet { name, value }))?;
         }
     }

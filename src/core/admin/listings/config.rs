@@ -65,7 +65,7 @@ pub fn show(cluster: &str, state: &State, keep_generations: u32) -> ConfigListin
 fn value_type_name(kind: SettingValueType) -> &'static str {
     match kind {
         SettingValueType::Number { .. } => "number",
-        SettingValueType::Bytes => "bytes",
+        SettingValueType::Bytes { .. } => "bytes",
         SettingValueType::Duration => "duration",
         SettingValueType::Hours => "hours",
         SettingValueType::Choice(_) => "choice",

@@ -553,7 +553,7 @@ fn pause_and_settings_in_any_phase() {
     trace.ok(setting("pack.rate", "10MiB"));
     assert_eq!(trace.state.setting("pack.rate"), Some("10485760"), "kept in its canonical form");
     trace.no_on(Epoch(0), setting("pack.rate", "1"), "decided in epoch 0");
-    trace.no(setting("pack.rate", "10485760"), "10485760 already");
+    trace.no(setting("pack.rate", "10485760"), "10MiB already");
     trace.no(setting("pack.rate", "fast"), "a number of bytes");
     trace.no(setting("pack.rate", &"9".repeat(TEXT_BYTES_MAX + 1)), "too long");
     trace.no(setting("pack.colour", "red"), "the settings are pack.garbage_share, ");
@@ -562,7 +562,7 @@ fn pause_and_settings_in_any_phase() {
     trace.no(setting("pack.rate", "default"), "default already");
     let last = trace.state.history().next_back().unwrap();
     assert_eq!((last.kind_name.as_str(), last.asked_by.as_str()), ("setting", "ann@desk"));
-    assert_eq!(last.why, "pack.rate = default, was 10485760");
+    assert_eq!(last.why, "pack.rate = default, was 10MiB");
 }
 
 #[test]

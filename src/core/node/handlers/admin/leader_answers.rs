@@ -211,6 +211,7 @@ fn plan_setting_change(
     let checked = settings::canonicalize_user_input(&name, &value)?;
     let value = checked.clone().unwrap_or_else(|| settings::DEFAULT.to_owned());
     if checked.as_deref() == cx.control.setting(&name) {
+        let value = settings::with_unit(&name, &value);
         return Ok(AdminRequestPlan::Already(format!("{name} is {value:?} already")));
     }
     let after = seen.setting_changed;
@@ -255,7 +256,7 @@ pub(super) fn success_message(kind: &CommandKind, cx: &Context) -> String {
         }
         CommandKind::Setting(Setting { name, value, .. }) => {
             let checked = settings::check(name, value).ok().flatten();
-            let value = checked.as_deref().unwrap_or(settings::DEFAULT);
+            let value = &settings::with_unit(name, checked.as_deref().unwrap_or(settings::DEFAULT));
             match Durability::from_name(value) {
                 Some(durability) if name == settings::DURABILITY => {
                     format!("{name} is {value:?}: {}", durability.permits())

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use data_encoding::HEXLOWER;
 use packmaster_core::admin::model::{NEW_DISK_STATE, NodeStatus, Status};
+use packmaster_core::control::setting_with_unit;
 use packmaster_core::node::io::Input;
 use packmaster_proto::admin::ConfigSet;
 use packmaster_proto::admin::admin_request::Verb;
@@ -204,6 +205,7 @@ async fn restore_settings(
     settings: &[(String, String)],
 ) -> Result<()> {
     for (name, value) in settings.iter().cloned() {
+        let value = setting_with_unit(&name, &value);
         ask_core(gateway, "serve --restore", Verb::ConfigSet(ConfigSet { name, value })).await?;
     }
     this.blocking(|this| this.directory.change_note(|note| note.settings.clear())).await
@@ -214,7 +216,7 @@ async fn apply_pack_bytes_setting(
     gateway: &AdminGateway,
     bytes: u64,
 ) -> Result<()> {
-    let set = ConfigSet { name: "pack.bytes".to_owned(), value: bytes.to_string() };
+    let set = ConfigSet { name: "pack.bytes".to_owned(), value: format!("{bytes}B") };
     ask_core(gateway, "serve --gcbytes", Verb::ConfigSet(set)).await?;
     this.blocking(|this| this.directory.change_note(|note| note.pack_bytes = None)).await
 }
