@@ -26,7 +26,7 @@ use self::hosts::{authority, copy, invite, member};
 use self::observe::{generations, history, log, probe, record, status, support, top, what_if};
 use self::operate::{config, drain, pack, pause, promote, upgrade, verify};
 use self::options::Options;
-use self::recover::{accept_loss, backup, orphans, rescue, restore, salvage, undo};
+use self::recover::{accept_loss, archive_loss, backup, orphans, rescue, restore, salvage, undo};
 pub(crate) use crate::client::Failure;
 pub use crate::client::{self};
 use crate::tools::print;
@@ -84,7 +84,10 @@ pub const GROUPS: [(&str, &[&str]); 6] = [
     ),
     ("Backups and earlier states", &["backup", "restore", "undo", "at", "copy"]),
     ("Members and certificates", &["member", "invite", "authority"]),
-    ("After a loss of data or disks", &["accept-loss", "rescue", "salvage", "orphans"]),
+    (
+        "After a loss of data or disks",
+        &["accept-loss", "accept-archive-loss", "rescue", "salvage", "orphans"],
+    ),
     ("Testing and bug reports", &["what-if", "support", "record"]),
 ];
 
@@ -142,6 +145,9 @@ enum Verb {
     /// Let a single node take commits again, without those that it is missing
     #[command(after_help = accept_loss::HELP)]
     AcceptLoss,
+    /// Let the archive continue without what it has lost
+    #[command(after_help = archive_loss::HELP)]
+    AcceptArchiveLoss,
     /// Create a new cluster from the remaining nodes when most disks are lost
     #[command(subcommand, after_help = "Example: packmaster ctl rescue show db1:3972")]
     Rescue(rescue::Verb),
@@ -243,6 +249,7 @@ pub fn run(args: Args) -> ExitCode {
         Verb::Invite(args) => invite::run(&client, &args),
         Verb::Authority(args) => authority::run(&client, &args),
         Verb::AcceptLoss => accept_loss::run(&client),
+        Verb::AcceptArchiveLoss => archive_loss::run(&client),
         Verb::Rescue(verb) => rescue::run(&client, &verb),
         Verb::Salvage(args) => salvage::run(&client, &args),
         Verb::Upgrade(verb) => upgrade::run(&client, &verb),

@@ -40,6 +40,7 @@
 //! | `Fence` of a scheduled promote | also the schedule | refused if that was cancelled or carried out |
 //! | `TailLost` | its orphan, or the last change of `durability` | refused if known, or after another change |
 //! | `Setting` | the last change of the same setting | refused after another one |
+//! | `SettingBatch` | the last change of each of its settings | refused as a whole after another one |
 //!
 //! A repeated `PackBase` replaces what the same node reported before. Each node has one vote, and the agreed base
 //! changes only if more nodes have another one, so a late `PackBase` can at worst delay a pack.
@@ -66,6 +67,7 @@ mod replacements;
 mod requester;
 mod rescue;
 mod restores;
+mod setting_changes;
 pub(crate) mod settings;
 mod state;
 mod unseen_tails;
@@ -77,7 +79,7 @@ pub(crate) use codec::decode_fields;
 pub use decision_kind::DecisionKind;
 pub use levels::COMMAND_LEVEL;
 pub(crate) use levels::INSTALL_NEWER;
-pub(crate) use levels::{LOW_SPACE_LEVEL, RECOVER_FENCE_COMMAND_LEVEL};
+pub(crate) use levels::{LOW_SPACE_LEVEL, RECOVER_FENCE_COMMAND_LEVEL, level_of_peer};
 pub use member_set::check_name;
 pub use members::{MEMBERS_MAX, PROVISIONAL_ID_MIN};
 pub(crate) use pack_obstacle::PackObstacle;

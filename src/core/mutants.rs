@@ -202,6 +202,7 @@ mutants! {
         "packmaster: PackSeal of a cancelled pack";
     LateSettingTaken: "a change applies only to the value that the request was based on",
         "packmaster: PackSeal of a cancelled pack";
+    SettingsAppliedInPart: "the settings of one request change together or not at all", "packmaster: design";
     GivenTwice: "a request goes to the next leader only when the log can no longer contain it", "SERVER-55305";
     ForwardedOnce: "a request for the Raft leader is repeated until it is answered",
         "packmaster 0.2.0: no answer through a node that had just started";

@@ -74,6 +74,7 @@ impl AdminRequests {
                 | Verb::Restore(_)
                 | Verb::SetPause(_)
                 | Verb::ConfigSet(_)
+                | Verb::ConfigApply(_)
                 | Verb::NoteHook(_)
                 | Verb::Drain(_)
                 | Verb::SchedulePromote(_)
@@ -161,12 +162,14 @@ impl AdminRequests {
             );
             // A pack that an election has cancelled begins again for the same request.
             let told = done.entry(by).or_insert_with(Vec::new);
+            // One command may change several settings.
+            let index = &decision["raft_index"];
             assert!(
                 !(matches!(what, "setting" | "pack cancel" | "hook") || PLANNED.contains(&what))
-                    || told.is_empty(),
+                    || told.iter().all(|(_, earlier)| what == "setting" && *earlier == index),
                 "violated ToldTheTruth: request {by} was done twice: {told:?}, {decision}"
             );
-            told.push(what.to_string());
+            told.push((what, index));
         }
         assert!(
             done.contains_key(&change),
@@ -189,8 +192,10 @@ impl AdminRequests {
                 }
                 "pack cancel" => (last.started, seen.pack),
                 what if PLANNED.contains(&what) => (last.pause, seen.pause_changed),
+                // The node names the last change of any setting of the request.
                 "setting" => {
-                    (last.settings.get(&setting).copied().unwrap_or(0), seen.setting_changed)
+                    let changed = last.settings.get(&setting).copied().unwrap_or(0);
+                    (changed, seen.setting_changed.min(changed))
                 }
                 "fence" => (last.epoch, seen.epoch),
                 _ => (0, 0),

@@ -82,6 +82,8 @@ pub fn handler_of(request: &AdminRequest) -> AdminHandlerKind {
         | Verb::Pack(_)
         | Verb::Restore(_)
         | Verb::ConfigSet(_)
+        | Verb::ConfigApply(_)
+        | Verb::RestartArchive(_)
         | Verb::NoteHook(_)
         | Verb::AddMember(_)
         | Verb::RemoveMember(_)

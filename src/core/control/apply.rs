@@ -7,22 +7,18 @@ use prost::Message;
 
 use super::DecisionKind;
 use super::codec::{decode_fence, decode_mastership};
+use super::legacy;
 use super::levels::required_command_level;
 use super::packs::finished_pack_summary;
-use super::refusal::{CommandRefusal, Refusal, refuse, refuse_as_outdated};
+use super::refusal::{CommandRefusal, Refusal};
 use super::state::{
     ElectionPhase, GENERATIONS_MAX, GenerationRecord, HISTORY_MAX, HistoryEntry, LastPackEnd,
     Mastership, Reason, Role, State,
 };
-use super::{legacy, settings};
-use crate::next_step::ctl;
-use crate::replication::quorum::Durability;
 use crate::types::{Epoch, NodeId, Oid, PackId, Seq};
 
 /// Texts in commands are cut to this number of bytes.
-const TEXT_BYTES_MAX: usize = 512;
-/// Limit for the archive's recipient keys, in bytes. A post-quantum public key alone has about 2,000 bytes.
-const KEYS_MAX: usize = 8192;
+pub(super) const TEXT_BYTES_MAX: usize = 512;
 /// Format of commands. Since format 2 they name the object that they act on (see `legacy`).
 pub const COMMAND_FORMAT: u32 = 2;
 /// Greater epochs are refused: they can only come from a fault, and the numbers would soon run out.
@@ -125,7 +121,8 @@ impl State {
             Kind::HookRan(ran) => self.on_hook_ran(at, ran),
             Kind::NodeDrain(drain) => self.on_node_drain(at, drain),
             Kind::PromoteSchedule(schedule) => self.on_promote_schedule(at, schedule),
-            Kind::Setting(setting) => self.on_setting_changed(at, setting),
+            Kind::Setting(setting) => self.on_settings_changed(at, std::slice::from_ref(setting)),
+            Kind::SettingBatch(batch) => self.on_settings_changed(at, &batch.changes),
             Kind::Barrier(barrier) => self.on_promise_barrier(at, barrier),
             Kind::Rejoin(rejoin) => self.on_rejoin(at, rejoin),
             Kind::DiskReplaced(replaced) => self.on_disk_replaced(at, replaced),
@@ -436,44 +433,6 @@ impl State {
         self.add_history(at, kind, Some(node), &ran.asked_by, &ran.text);
         Ok(())
     }
-
-    fn on_setting_changed(&mut self, at: u64, setting: &pb::Setting) -> CommandResult {
-        let pb::Setting { name, value, asked_by, after } = setting;
-        let bytes_max = if name == settings::ARCHIVE_RECIPIENT { KEYS_MAX } else { TEXT_BYTES_MAX };
-        let len = value.len();
-        refuse_if(len > bytes_max, || format!("a value of {len} bytes is too long"))?;
-        let value = settings::check(name, value)?;
-        let is_dropped =
-            |id: &NodeId| self.members[id].role == Role::Voter && !self.settled_voters.contains(id);
-        let lacks_copies =
-            self.may_shrink() && (!self.is_open() || self.raft_voters.iter().any(is_dropped));
-        let is_all = value.as_deref() == Some(Durability::All.name());
-        if lacks_copies && name == settings::DURABILITY && is_all {
-            let reason = "commits would not wait for a voter that was dropped";
-            return refuse(reason, ctl("status", "Try again when this command reports healthy"));
-        }
-        let before = self.settings.get(name).cloned();
-        refuse_if(value == before, || {
-            format!("{name} is {} already", setting_value_text(name, &value))
-        })?;
-        let changed = self.setting_changed(name);
-        if *after != changed && !mutant!(LateSettingTaken) {
-            return refuse_as_outdated("config show", stale_change_reason(name, *after, changed));
-        }
-        let why = format!(
-            "{name} = {}, was {}",
-            setting_value_text(name, &value),
-            setting_value_text(name, &before)
-        );
-        match value {
-            Some(value) => self.settings.insert(name.clone(), value),
-            None => self.settings.remove(name),
-        };
-        self.settings_changed.insert(name.clone(), self.applied_index);
-        self.add_history(at, DecisionKind::Setting, None, asked_by, &why);
-        self.record_local_durability_epoch();
-        Ok(())
-    }
 }
 
 /// The reason to refuse a change that was decided before another change was applied.
@@ -485,14 +444,6 @@ pub(super) fn stale_change_reason(what: &str, after: u64, changed: u64) -> Strin
 
 fn pack_id_text(id: PackId) -> String {
     if id == PackId(0) { "none".into() } else { format!("pack {id}") }
-}
-
-fn setting_value_text(name: &str, value: &Option<String>) -> String {
-    match value {
-        None => settings::DEFAULT.to_owned(),
-        Some(text) if text.is_empty() => "empty".to_owned(),
-        Some(text) => settings::with_unit(name, text),
-    }
 }
 
 #[cfg(test)]

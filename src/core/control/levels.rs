@@ -14,6 +14,7 @@
 //! | 1 | `Fence` with the reason `RECOVER` | 0.1.0 |
 //! | 2 | `RestoreStart`, `RestoreSeal`, `ArchiverNamed`, the settings `archive.*` | 0.3.0 |
 //! | 3 | the settings `turn.max` and `pack.on_low_space`; a first `Fence` that turns the latter on | 0.5.0 |
+//! | 4 | `SettingBatch` | 0.10.0 |
 
 use packmaster_proto::control::command::Kind;
 
@@ -21,9 +22,10 @@ use super::State;
 use super::settings::definition;
 use super::state::{Member, Reason};
 use crate::types::NodeId;
+use crate::versions::Release;
 
 /// The highest level that this program knows.
-pub const COMMAND_LEVEL: u32 = 3;
+pub const COMMAND_LEVEL: u32 = 4;
 /// The level of a fence with the reason `Recover`.
 pub(crate) const RECOVER_FENCE_COMMAND_LEVEL: u32 = 1;
 /// The level of a fence that turns `pack.on_low_space` on.
@@ -33,6 +35,11 @@ pub(crate) const LOW_SPACE_LEVEL: u32 = 3;
 pub(crate) const INSTALL_NEWER: &str = "Install the version that the other nodes run, and start this node again. \
     On their hosts, `packmaster ctl upgrade check` shows it. No data is lost";
 
+/// The highest level that a release knows which may talk to this one.
+pub(crate) fn level_of_peer(release: Option<Release>) -> u32 {
+    if release >= Some(Release(0, 10)) { 4 } else { 3 }
+}
+
 /// The level that a program must know to apply the command.
 pub(super) fn required_command_level(kind: &Kind) -> u32 {
     // Without a wildcard, so that a new command does not compile before it has a level.
@@ -40,6 +47,7 @@ pub(super) fn required_command_level(kind: &Kind) -> u32 {
         Kind::Fence(fence) if fence.packs_on_low_space => LOW_SPACE_LEVEL,
         Kind::Fence(fence) if fence.reason() == Reason::Recover => RECOVER_FENCE_COMMAND_LEVEL,
         Kind::Setting(setting) => definition(&setting.name).map_or(0, |known| known.command_level),
+        Kind::SettingBatch(_) => 4,
         Kind::RestoreStart(_) | Kind::RestoreSeal(_) | Kind::ArchiverNamed(_) => 2,
         Kind::MemberUp(_)
         | Kind::Fence(_)

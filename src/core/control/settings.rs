@@ -27,6 +27,8 @@ const REPLACED_DISK_SETTING: &str = "repair.replaced_disk";
 pub const DURABILITY: &str = "durability";
 /// Name of the setting that lets the cluster pack by itself when disk space is low. Its values are `on` and `off`.
 pub const PACK_ON_LOW_SPACE: &str = "pack.on_low_space";
+/// Name of the only setting whose default is each node's own.
+pub const KEEP_GENERATIONS: &str = "keep.generations";
 /// How the names of the archive's settings begin.
 pub const ARCHIVE: &str = "archive.";
 /// Name of the setting that says where the archive is.
@@ -142,7 +144,7 @@ settings! {
     "pack.rate", level 0, RATE, "bytes a second", "0",
         "limit for what a pack reads and writes on each node, beyond what clients commit meanwhile; 0: no limit"
         => rate: u64 = |given| given.number();
-    "keep.generations", level 0, SettingValueType::Number { min: 1, max: GENERATIONS_MAX }, "files", "",
+    KEEP_GENERATIONS, level 0, SettingValueType::Number { min: 1, max: GENERATIONS_MAX }, "files", "",
         "number of older generations to keep; default: keep_generations in each node's configuration"
         => keep_generations: Option<u64> = |given| Some(given.number()).filter(|count| *count > 0);
     "keep.age", level 0, SettingValueType::Duration, "time", "0s",
@@ -279,6 +281,8 @@ pub enum SettingError {
     Secret { name: &'static str, kind: SettingValueType },
     #[error("{name}: {}", ambiguous_duration_text(why))]
     Ambiguous { name: &'static str, why: ParseError },
+    #[error("{0} is given twice")]
+    Twice(String),
     #[error(
         "{name}: the unit is missing: write {number}MiB or {number}GiB, or {number}B for bytes"
     )]

@@ -6,7 +6,7 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
-use packmaster_core::admin::render::shell::{printable, quoted};
+use packmaster_core::admin::render::shell::printable;
 use packmaster_core::replica::{ReplicaError, SourceError};
 use packmaster_proto::control::ArchiveReport;
 
@@ -26,9 +26,10 @@ use crate::system::lock;
 /// Longer texts are truncated, since every heartbeat carries the report.
 const TEXT_CHARS_MAX: usize = 400;
 
-/// Keeps the archiver's report about the archive at `url` up to date.
+const ACCEPT_LOSS_COMMAND: &str = "packmaster ctl accept-archive-loss";
+
+/// Keeps the archiver's report about the archive up to date.
 pub(crate) struct ArchiveHealthTracker {
-    url: String,
     report: Mutex<ArchiveReport>,
 }
 
@@ -94,7 +95,7 @@ pub(super) fn shortened(text: &str) -> String {
 
 impl ArchiveHealthTracker {
     /// `known` is the newest report of any node, and `recipients` the present setting.
-    pub fn new(url: &str, mut known: ArchiveReport, recipients: &str) -> ArchiveHealthTracker {
+    pub fn new(mut known: ArchiveReport, recipients: &str) -> ArchiveHealthTracker {
         let keys = short_key_names(recipients).join(",");
         if known.keys != keys && !known.folder.is_empty() {
             known.current_wall_us = 0;
@@ -103,7 +104,7 @@ impl ArchiveHealthTracker {
             known.verification = None;
         }
         let report = ArchiveReport { keys, error: String::new(), ..known };
-        ArchiveHealthTracker { url: url.to_owned(), report: Mutex::new(report) }
+        ArchiveHealthTracker { report: Mutex::new(report) }
     }
 
     pub(super) fn lock_report(&self) -> MutexGuard<'_, ArchiveReport> {
@@ -169,15 +170,11 @@ impl ArchiveHealthTracker {
         report.taken_back_wall_us = wall_us;
     }
 
-    fn start_over_command(&self) -> String {
-        format!("packmaster ctl config set archive.url {}", quoted(&self.url))
-    }
-
     /// Records that the archive's directory is missing what was written; it may only be unmounted. Returns the message.
     pub(crate) fn record_directory_missing(&self, why: &str) -> String {
         let text = format!(
-            "{why}, so nothing is written. Mount it on every node. If it is gone for good, start a new archive: {}",
-            self.start_over_command()
+            "{why}, so nothing is written. Mount it on every node. If it is gone for good, start a new archive: \
+             {ACCEPT_LOSS_COMMAND}"
         );
         self.lock_report().missing = shortened(&text);
         text
@@ -190,16 +187,17 @@ impl ArchiveHealthTracker {
 
     /// Records that a store shared by all nodes has lost what was written, and resets what was known about it.
     pub(crate) fn record_archive_lost(&self, why: &str) {
-        let lost = self.data_loss_message(&format!("{why}, so a new copy was started"));
+        let lost = Self::data_loss_message(&format!("{why}, so a new copy was started"));
         let mut report = self.lock_report();
         let ArchiveReport { url_changed, generation, seq, .. } = *report;
         let keys = report.keys.clone();
         *report = ArchiveReport { url_changed, generation, seq, keys, lost, ..Default::default() };
     }
 
-    fn data_loss_message(&self, why: &str) -> String {
-        let command = self.start_over_command();
-        shortened(&format!("{why}. Earlier states may be lost. To accept that: {command}"))
+    fn data_loss_message(why: &str) -> String {
+        shortened(&format!(
+            "{why}. Earlier states may be lost. To accept that: {ACCEPT_LOSS_COMMAND}"
+        ))
     }
 
     pub(crate) fn set_read_error(&self, why: Option<String>) {
@@ -247,7 +245,7 @@ impl ArchiveHealthTracker {
                 && report.lost.is_empty()
             {
                 report.lost =
-                    self.data_loss_message(&format!("its oldest folder, {gone}, is gone"));
+                    Self::data_loss_message(&format!("its oldest folder, {gone}, is gone"));
                 report.lost_folder = gone.to_string();
             }
             report.oldest_folder = oldest.name.to_string();

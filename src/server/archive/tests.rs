@@ -447,7 +447,7 @@ fn the_remains_of_an_interrupted_removal_are_due_for_pruning() {
         site.store.remove(&oldest, name).unwrap();
     }
     let store: Arc<dyn Store> = site.store.clone();
-    let health = ArchiveHealthTracker::new("/a", Default::default(), "");
+    let health = ArchiveHealthTracker::new(Default::default(), "");
     let removal_us =
         health.inspect_and_update_report(&store, 0).unwrap().next_prunable_time_us().unwrap();
     assert_eq!(site.prune(removal_us), Ok(1));
@@ -459,7 +459,7 @@ fn the_loss_of_a_folder_ends_when_the_folder_would_have_expired() {
     let mut site = Site::new(Flavor::Cluster, 3);
     site.pack_and_commit(1);
     let store: Arc<dyn Store> = site.store.clone();
-    let health = ArchiveHealthTracker::new("/a", Default::default(), "");
+    let health = ArchiveHealthTracker::new(Default::default(), "");
     let removal_us =
         health.inspect_and_update_report(&store, 0).unwrap().next_prunable_time_us().unwrap();
     let oldest = site.keys()[0].0.clone();

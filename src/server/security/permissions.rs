@@ -29,6 +29,13 @@ fn required_role(verb: &Verb) -> (Role, &'static str) {
         Verb::ConfigSet(set) if set.name.starts_with(ARCHIVE) => {
             (Role::Admin, "changing the archive")
         }
+        Verb::ConfigApply(file)
+            if file.settings.iter().any(|set| set.name.starts_with(ARCHIVE)) =>
+        {
+            (Role::Admin, "a file with settings of the archive")
+        }
+        Verb::ConfigApply(_) => (Role::Operator, "config apply"),
+        Verb::RestartArchive(_) => (Role::Admin, "accept-archive-loss"),
         Verb::PlanRestore(PlanRestore { state: Some(State::CommitsSinceWallUs(_)), .. }) => {
             (Role::Operator, "history --commits")
         }

@@ -154,6 +154,7 @@ pub fn story_for(mutant: Mutant) -> Option<Story> {
         }
         M::AckBeforePromise => late::a_slave_acknowledges_nothing_before_its_promise_is_durable,
         M::ProvedByTimeAlone => late::a_node_that_starts_cut_off_takes_no_part,
+        M::SettingsAppliedInPart => late::a_late_file_of_settings_changes_none_of_them,
         M::LateSettingTaken => late::a_late_setting_does_not_undo_a_newer_one,
         M::CutLeftOut => forks::nothing_of_a_long_commit_stays_after_its_cut,
         M::WrongBuilderStays => packs::a_master_that_finds_its_base_wrong_hands_over,

@@ -1,7 +1,7 @@
 //! A promise, a proof or a request comes late.
 
-use packmaster_proto::admin::ConfigSet;
 use packmaster_proto::admin::admin_request::Verb;
+use packmaster_proto::admin::{ConfigApply, ConfigSet};
 use packmaster_sim::scenario::{MessageKind, Setup, millis, seconds};
 
 scenario!(
@@ -55,6 +55,30 @@ scenario!(
         cluster.request(leader, set("2"));
         cluster.release_held();
         cluster.wait_for_answer(late);
+        cluster.expect_branches(&["an administrator's request refused"]);
+    }
+);
+
+scenario!(
+    /// The second setting of a file has changed before the request reaches the Raft leader.
+    #[seeds(3, may_miss = 0)]
+    fn a_late_file_of_settings_changes_none_of_them(setup: &mut Setup) {
+        let apply = |pairs: [(&str, &str); 2]| {
+            let set =
+                |(name, value): (&str, &str)| ConfigSet { name: name.into(), value: value.into() };
+            Verb::ConfigApply(ConfigApply { settings: pairs.map(set).into() })
+        };
+        let cluster = setup.start_voters(3);
+        cluster.commit(3);
+        let [leader, follower] = cluster.leader_and_followers();
+        cluster.hold(MessageKind::Forwarded);
+        let late = cluster.begin_request(follower, apply([("keep.age", "1h"), ("turn.max", "3s")]));
+        cluster.wait_for_held_message();
+        cluster.request(leader, apply([("pack.hours", "1-2"), ("turn.max", "2s")]));
+        cluster.release_held();
+        cluster.wait_for_answer(late);
+        cluster.request(follower, apply([("pack.hours", "2-3"), ("turn.max", "4s")]));
+        cluster.commit(2);
         cluster.expect_branches(&["an administrator's request refused"]);
     }
 );

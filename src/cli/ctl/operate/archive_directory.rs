@@ -1,4 +1,4 @@
-//! What `ctl config set archive.url` does for a directory, besides changing the setting.
+//! What a command that begins an archive in a directory does, besides changing the setting.
 
 use std::os::unix::fs::{MetadataExt, chown};
 use std::path::Path;
@@ -22,7 +22,7 @@ const OTHER_NODES_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// As root, creates a missing directory for the user of this host's node, who often may not write to the mount above
 /// it. If that fails, `warn_if_nodes_cannot_use` says what to do.
-pub(super) fn create_owned_by_node_user(client: &Client, directory: &Path) {
+pub(in crate::ctl) fn create_owned_by_node_user(client: &Client, directory: &Path) {
     if !rustix::process::geteuid().is_root() || directory.symlink_metadata().is_ok() {
         return;
     }
@@ -46,7 +46,7 @@ pub(super) fn create_owned_by_node_user(client: &Client, directory: &Path) {
 }
 
 /// Waits until the nodes have checked the directory at `url`, and says what keeps them from using it.
-pub(super) fn warn_if_nodes_cannot_use(client: &Client, url: &str) {
+pub(in crate::ctl) fn warn_if_nodes_cannot_use(client: &Client, url: &str) {
     let mut deadline = Instant::now() + DIRECTORY_CHECK_TIMEOUT;
     let status = loop {
         let Ok(status) = client.status() else { return };

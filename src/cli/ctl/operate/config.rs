@@ -1,13 +1,17 @@
 //! `ctl config`: the settings of the whole cluster.
 
+mod file;
+
+use std::path::PathBuf;
+
 use comfy_table::presets::NOTHING;
 use comfy_table::{ContentArrangement, Table};
-use packmaster_core::admin::listings::config::{ConfigListing, display_value};
-use packmaster_core::control::{ARCHIVE_RECIPIENT, ARCHIVE_URL, check_setting};
-use packmaster_proto::admin;
+use packmaster_core::admin::listings::config::{ConfigListing, Difference, display_value};
+use packmaster_core::control::{ARCHIVE_RECIPIENT, ARCHIVE_URL, check_setting, setting_with_unit};
 use packmaster_proto::admin::admin_request::Verb as Ask;
+use packmaster_proto::admin::{ConfigApply, ConfigSet, ConfigShow};
 use packmaster_server::archive::local_path;
-use packmaster_server::errln;
+use serde_json::json;
 
 use super::archive_directory;
 use crate::client::{Client, Failure, refused};
@@ -22,6 +26,14 @@ pub enum Verb {
     /// Show every setting with its value and purpose
     #[command(after_help = "Example: packmaster ctl config show")]
     Show,
+    /// Print the value of one setting, or all settings as TOML
+    #[command(after_help = "\
+Examples: packmaster ctl config get pack.rate
+          packmaster ctl config get >settings.toml")]
+    Get {
+        /// Name of the setting, as in `config show`
+        name: Option<String>,
+    },
     /// Change one setting
     #[command(after_help = "\
 The change is agreed through Raft, recorded in the history, and takes effect on every node at once.
@@ -29,7 +41,7 @@ Examples: packmaster ctl config set pack.garbage_share 50
           packmaster ctl config set pack.hours 22-5
           packmaster ctl config set pack.rate 20MiB
           packmaster ctl config set durability all
-  packmaster ctl config set archive.url s3://bucket/site
+          packmaster ctl config set archive.url s3://bucket/site
           packmaster ctl config set pack.rate default")]
     Set {
         /// Name of the setting, as in `config show`
@@ -37,64 +49,90 @@ Examples: packmaster ctl config set pack.garbage_share 50
         /// The new value, such as 50, 20MiB, 12h or 22-5; `default` resets the setting
         value: String,
     },
+    /// Show which settings a TOML file would change
+    #[command(after_help = "Example: packmaster ctl config diff settings.toml")]
+    Diff {
+        /// The file, in the form that `config get` prints; - is standard input
+        file: PathBuf,
+    },
+    /// Change all settings that a TOML file names, or none; the others stay
+    #[command(after_help = "Example: packmaster ctl config apply settings.toml")]
+    Apply {
+        /// The file, in the form that `config get` prints; - is standard input
+        file: PathBuf,
+    },
 }
 
 pub(in crate::ctl) fn run(client: &Client, verb: &Verb) -> Result<CtlOutput, Failure> {
+    let listing: ConfigListing = client.read(Ask::ConfigShow(ConfigShow {}))?;
+    let output = |text, json| Ok(CtlOutput { text, json, exit_code: 0 });
     match verb {
-        Verb::Show => show_settings(client),
-        Verb::Set { name, value } if name == ARCHIVE_URL => set_archive_url(client, value),
+        Verb::Show => {
+            let width = Table::new().width().unwrap_or(WIDTH);
+            output(settings_table(&listing, width).to_string(), json!(listing))
+        }
+        Verb::Get { name: None } => output(file::to_toml(&listing), json!(listing)),
+        Verb::Get { name: Some(name) } => {
+            let setting = listing.setting(name).map_err(refused)?;
+            output(setting_with_unit(name, &setting.value), json!(setting))
+        }
         Verb::Set { name, value } => {
-            if name == ARCHIVE_RECIPIENT {
-                // The nodes check only the format of a key.
-                let keys = check_setting(name, value).map_err(refused)?.unwrap_or_default();
-                ArchiveEncryptionKeys::for_recipients(&keys).map_err(refused)?;
-            }
-            set(client, name, value)
+            let set = ConfigSet { name: name.clone(), value: value.clone() };
+            change(client, &listing, std::slice::from_ref(&set), Ask::ConfigSet(set.clone()))
+        }
+        Verb::Diff { file } => {
+            let differences = check(&listing, &file::read(file)?)?;
+            output(describe(&differences), json!({"differences": differences}))
+        }
+        Verb::Apply { file } => {
+            let settings = file::read(file)?;
+            change(client, &listing, &settings.clone(), Ask::ConfigApply(ConfigApply { settings }))
         }
     }
 }
 
-fn set_archive_url(client: &Client, given: &str) -> Result<CtlOutput, Failure> {
-    let url = check_setting(ARCHIVE_URL, given).ok().flatten().unwrap_or_default();
+fn check(listing: &ConfigListing, wanted: &[ConfigSet]) -> Result<Vec<Difference>, Failure> {
+    // The nodes check only the format of a key.
+    let keys = canonical_value(wanted, ARCHIVE_RECIPIENT).unwrap_or_default();
+    ArchiveEncryptionKeys::for_recipients(&keys).map_err(refused)?;
+    listing.differences(wanted).map_err(refused)
+}
+
+fn canonical_value(wanted: &[ConfigSet], name: &str) -> Option<String> {
+    check_setting(name, &wanted.iter().find(|set| set.name == name)?.value).ok()?
+}
+
+/// The Raft leader decides what changes, since the `listing` may be behind.
+fn change(
+    client: &Client,
+    listing: &ConfigListing,
+    wanted: &[ConfigSet],
+    request: Ask,
+) -> Result<CtlOutput, Failure> {
+    check(listing, wanted)?;
+    let url = canonical_value(wanted, ARCHIVE_URL).unwrap_or_default();
     let directory = local_path(&url).filter(|path| path.is_absolute());
-    if let Some(directory) = &directory {
+    // The directory of the present archive may be missing only because its disk is not mounted.
+    let is_new = listing.setting(ARCHIVE_URL).is_ok_and(|present| present.value != url);
+    if let Some(directory) = directory.as_ref().filter(|_| is_new) {
         archive_directory::create_owned_by_node_user(client, directory);
     }
-    let answer = if is_faulty_archive(client, &url) {
-        turn_archive_off_and_on(client, given)?
-    } else {
-        set(client, ARCHIVE_URL, given)?
-    };
+    let answer = client.change(request).map(success_output)?;
     if directory.is_some() {
         archive_directory::warn_if_nodes_cannot_use(client, &url);
     }
     Ok(answer)
 }
 
-fn set(client: &Client, name: &str, value: &str) -> Result<CtlOutput, Failure> {
-    let set = admin::ConfigSet { name: name.to_owned(), value: value.to_owned() };
-    client.change(Ask::ConfigSet(set)).map(success_output)
-}
-
-fn is_faulty_archive(client: &Client, url: &str) -> bool {
-    let archive = client.status().ok().and_then(|status| status.backups.archive);
-    archive.is_some_and(|archive| archive.fault.is_some() && archive.url == url)
-}
-
-/// Turns the archive off and on again. The nodes forget what they know of an archive when the setting changes.
-fn turn_archive_off_and_on(client: &Client, url: &str) -> Result<CtlOutput, Failure> {
-    errln!("turning the archive off and on again; if this is interrupted, repeat the command");
-    set(client, ARCHIVE_URL, "default")?;
-    let mut answer = set(client, ARCHIVE_URL, url)?;
-    answer.text += ". An archive that exists there is continued; otherwise a new one is created";
-    Ok(answer)
-}
-
-fn show_settings(client: &Client) -> Result<CtlOutput, Failure> {
-    let listing: ConfigListing = client.read(Ask::ConfigShow(admin::ConfigShow {}))?;
-    let text = settings_table(&listing, Table::new().width().unwrap_or(WIDTH)).to_string();
-    let json = serde_json::to_value(&listing).expect("settings are always representable");
-    Ok(CtlOutput { text, json, exit_code: 0 })
+fn describe(differences: &[Difference]) -> String {
+    let line = |Difference { name, value, wanted }: &Difference| {
+        let [value, wanted] = [value, wanted].map(|text| setting_with_unit(name, text));
+        format!("{name}: {value:?} would become {wanted:?}")
+    };
+    if differences.is_empty() {
+        return "the settings have these values already".to_owned();
+    }
+    Vec::from_iter(differences.iter().map(line)).join("\n")
 }
 
 fn settings_table(listing: &ConfigListing, width: u16) -> Table {

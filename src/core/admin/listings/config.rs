@@ -1,10 +1,12 @@
 //! The settings of the cluster as `ctl config show` presents them.
 
+use packmaster_proto::admin::ConfigSet;
 use serde::{Deserialize, Serialize};
 
 use crate::control::State;
 use crate::control::settings::{
-    DEFAULT, PACK_ON_LOW_SPACE, SettingValueType, TABLE, low_space_default,
+    DEFAULT, KEEP_GENERATIONS, PACK_ON_LOW_SPACE, SettingError, SettingValueType, TABLE,
+    canonicalize_user_input, check, low_space_default, with_unit,
 };
 
 /// `ctl config show --output json`.
@@ -37,11 +39,75 @@ pub struct Setting {
     pub help: String,
 }
 
+/// A setting that a request would change.
+#[derive(Debug, PartialEq, Serialize)]
+pub struct Difference {
+    /// The setting's name.
+    pub name: String,
+    /// As in `Setting`.
+    pub value: String,
+    /// In the same form, or `default`.
+    pub wanted: String,
+}
+
+impl ConfigListing {
+    /// The setting with this name.
+    pub fn setting(&self, name: &str) -> Result<&Setting, SettingError> {
+        let found = self.settings.iter().find(|setting| setting.name == name);
+        found.ok_or_else(|| SettingError::Unknown(name.to_owned()))
+    }
+
+    /// Checks what a user has typed, and returns what differs from the present values.
+    pub fn differences(&self, wanted: &[ConfigSet]) -> Result<Vec<Difference>, SettingError> {
+        let mut differences = Vec::new();
+        for (nth, ConfigSet { name, value }) in wanted.iter().enumerate() {
+            if wanted[..nth].iter().any(|earlier| earlier.name == *name) {
+                return Err(SettingError::Twice(name.clone()));
+            }
+            let present = self.setting(name)?;
+            // What is stored may be repeated as it is stored.
+            if check(name, value).is_ok_and(|value| present.is(value.as_deref())) {
+                continue;
+            }
+            let wanted = canonicalize_user_input(name, value)?;
+            if !present.is(wanted.as_deref()) {
+                let wanted = wanted.unwrap_or_else(|| DEFAULT.to_owned());
+                differences.push(Difference {
+                    name: name.clone(),
+                    value: present.value.clone(),
+                    wanted,
+                });
+            }
+        }
+        Ok(differences)
+    }
+}
+
+impl Setting {
+    /// Whether the setting has this canonical value, or with None, no value of its own.
+    fn is(&self, value: Option<&str>) -> bool {
+        value.map_or(self.is_default, |value| value == self.value && self.is_same_on_all_nodes())
+    }
+
+    fn is_same_on_all_nodes(&self) -> bool {
+        !self.is_default || self.name != KEEP_GENERATIONS
+    }
+
+    /// The value as `ctl config set` takes it. Setting that changes nothing.
+    pub fn typed_value(&self) -> String {
+        if self.is_same_on_all_nodes() {
+            with_unit(&self.name, &self.value)
+        } else {
+            DEFAULT.into()
+        }
+    }
+}
+
 /// Lists the settings. `keep_generations` comes from the configuration of the answering node.
 pub fn show(cluster: &str, state: &State, keep_generations: u32) -> ConfigListing {
     let setting = |known: &crate::control::settings::SettingDefinition| {
         let default = match known.name {
-            "keep.generations" => keep_generations.to_string(),
+            KEEP_GENERATIONS => keep_generations.to_string(),
             PACK_ON_LOW_SPACE => {
                 low_space_default(state.packs_on_low_space_by_default()).to_owned()
             }
@@ -86,6 +152,22 @@ pub fn display_value(setting: &Setting) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_value_that_has_an_effect_is_a_difference() {
+        let settings = [("keep.bytes".to_owned(), "20".to_owned())].into();
+        let state = packmaster_proto::control::ControlState { settings, ..Default::default() };
+        let shown = show("c", &crate::admin::testing::sketched(state), 3);
+        let set = |name: &str, value: &str| ConfigSet { name: name.into(), value: value.into() };
+        let all = Vec::from_iter(shown.settings.iter().map(|it| set(&it.name, &it.typed_value())));
+        assert_eq!(shown.differences(&all), Ok(Vec::new()));
+        assert_eq!(shown.differences(&[set("keep.bytes", "20")]), Ok(Vec::new()));
+        for (name, value) in [("keep.bytes", "default"), ("keep.generations", "3")] {
+            assert_eq!(shown.differences(&[set(name, value)]).unwrap()[0].wanted, value);
+        }
+        assert!(shown.differences(&[set("keep.bytes", "21")]).is_err());
+        assert!(shown.differences(&[set("pack.rate", "0"), set("pack.rate", "1M")]).is_err());
+    }
 
     #[test]
     fn present_values_and_defaults_are_shown() {

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 pub use self::local_answers::cluster_view;
 use crate::admin::status::is_shut_out;
 use crate::admin::{done_reply, refusal};
-use crate::control::{ApplyOutcome, Refusal};
+use crate::control::{ARCHIVE_URL, ApplyOutcome, Refusal};
 use crate::delays::{FORWARD_AGAIN_MS, LEADER_WAIT_MS, REQUEST_FORGOTTEN_MS, RetryTimer};
 use crate::failover::speed::Steps;
 use crate::node::state::members::unexpected_disk_of;
@@ -30,6 +30,7 @@ mod members;
 mod plan;
 mod rejection;
 mod restore;
+mod settings;
 
 use forwarded::ForwardedRequests;
 use leader_answers::{answer_as_leader, success_message};
@@ -121,9 +122,11 @@ fn refusal_of_stale_listing(request: &AdminRequest, own: &Beat, cx: &Context) ->
 /// The state that a request acts on, as this node knows it now.
 pub fn state_seen_by_request(request: &AdminRequest, cx: &Context) -> Seen {
     let state = &cx.control;
-    let setting = match &request.verb {
-        Some(Verb::ConfigSet(set)) => set.name.as_str(),
-        _ => "",
+    let settings = match &request.verb {
+        Some(Verb::ConfigSet(set)) => vec![set.name.as_str()],
+        Some(Verb::ConfigApply(file)) => file.settings.iter().map(|set| &*set.name).collect(),
+        Some(Verb::RestartArchive(_)) => vec![ARCHIVE_URL],
+        _ => Vec::new(),
     };
     let replaced = match &request.verb {
         Some(Verb::ReplaceDisk(replace)) => state.member_by_name(&replace.node),
@@ -135,7 +138,7 @@ pub fn state_seen_by_request(request: &AdminRequest, cx: &Context) -> Seen {
         pack: state.cancellable().map_or(0, |id| id.0),
         packs_changed: state.packs_changed(),
         pause_changed: state.pause_changed(),
-        setting_changed: state.setting_changed(setting),
+        setting_changed: settings.iter().map(|name| state.setting_changed(name)).max().unwrap_or(0),
         members_changed: state.members_changed(),
         other_disk: other_disk.map_or(Bytes::new(), |disk| disk.uuid.to_vec().into()),
     }

@@ -21,7 +21,7 @@ impl Node {
     fn start(store: &Arc<MemStore>, database: Database, report: ArchiveReport) -> Node {
         let mut writer = Writer::new(store.clone());
         writer.place = Some(WriterPlace::on_this_host("/srv/shop".as_ref(), Some("n1")));
-        Node { database, writer, health: ArchiveHealthTracker::new("/a", report, "") }
+        Node { database, writer, health: ArchiveHealthTracker::new(report, "") }
     }
 
     /// Another process with the same disk.

@@ -87,7 +87,7 @@ impl World {
             ArchiveEncryptionKeys::for_recipients(&self.key.to_public().to_string()).unwrap(),
         );
         let (store, health): (Arc<dyn Store>, _) =
-            (own.clone(), ArchiveHealthTracker::new("/a", self.report.clone(), &self.believed_key));
+            (own.clone(), ArchiveHealthTracker::new(self.report.clone(), &self.believed_key));
         let (disk, mut writer) = (MemDisk::new(), Writer::new(store.clone()));
         (writer.piece_bytes, writer.parallel_uploads) = (1000, 1);
         put(&disk, "file", self.database.bytes());
@@ -241,7 +241,7 @@ fn a_long_pass_keeps_to_its_daily_budget_and_another_archiver_continues_it() {
     while world.report.verified_wall_us < DAY_US {
         days += 1;
         let (health, now_us) = (
-            ArchiveHealthTracker::new("/a", world.report, &world.believed_key),
+            ArchiveHealthTracker::new(world.report, &world.believed_key),
             world.now_us + days * DAY_US,
         );
         assert!(health.is_verification_due(DAY_US, now_us));

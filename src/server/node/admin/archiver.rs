@@ -249,7 +249,7 @@ impl ArchiverAssignment {
         let known = ArchiveReport { url_changed: orders.url_changed, ..known.unwrap_or_default() };
         let settings = Settings::from_texts(&orders.settings);
         let term = Arc::new(ArchiverAssignment {
-            health: ArchiveHealthTracker::new(&orders.url, known, &settings.archive_recipients),
+            health: ArchiveHealthTracker::new(known, &settings.archive_recipients),
             settings,
             has_report: AtomicBool::new(orders.is_archiver),
             orders,

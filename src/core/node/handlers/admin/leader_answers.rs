@@ -4,9 +4,9 @@
 //! state before the request is applied.
 
 use packmaster_proto::admin::admin_request::Verb;
-use packmaster_proto::admin::{AdminRequest, ConfigSet, PackVerb};
+use packmaster_proto::admin::{AdminRequest, PackVerb};
 use packmaster_proto::control::command::Kind as CommandKind;
-use packmaster_proto::control::{Asked, Beat, HookRan, PackCancel, PackStart, Seen, Setting};
+use packmaster_proto::control::{Asked, Beat, HookRan, PackCancel, PackStart, Seen};
 
 use super::maintenance::{self, plan_drain, plan_pause, plan_scheduled_promote};
 use super::members::{
@@ -16,12 +16,12 @@ use super::members::{
 use super::plan::{AdminRequestPlan, Success, member_named};
 use super::rejection::Rejection;
 use super::restore;
+use super::settings::{self, plan_archive_restart, plan_setting_changes};
 use crate::admin::status::catch_up::lag_text;
-use crate::control::{Refusal, settings};
+use crate::control::Refusal;
 use crate::failover::controller::{PromoteRequest, may_promote};
 use crate::node::state::{Context, Event, consensus};
 use crate::policy::pack_start::Purpose;
-use crate::replication::quorum::Durability;
 use crate::types::{Epoch, NodeId};
 
 /// Carries out a request on the leader. None: a command was proposed, and the log will show the result.
@@ -85,7 +85,9 @@ fn plan_other_request(
         Some(Verb::SchedulePromote(promote)) => {
             plan_scheduled_promote(promote, asked_by, seen, own, cx)
         }
-        Some(Verb::ConfigSet(set)) => plan_setting_change(set, asked_by, seen, cx),
+        Some(Verb::ConfigSet(set)) => plan_setting_changes(&[set], &asked_by, seen, cx),
+        Some(Verb::ConfigApply(file)) => plan_setting_changes(&file.settings, &asked_by, seen, cx),
+        Some(Verb::RestartArchive(_)) => plan_archive_restart(&asked_by, seen, cx),
         _ => Err(
             "the Raft leader does not know this command: is this packmaster newer than the node?"
                 .into(),
@@ -201,23 +203,6 @@ fn plan_pack_request(
     }
 }
 
-fn plan_setting_change(
-    set: ConfigSet,
-    asked_by: String,
-    seen: &Seen,
-    cx: &Context,
-) -> Result<AdminRequestPlan, Refusal> {
-    let ConfigSet { name, value } = set;
-    let checked = settings::canonicalize_user_input(&name, &value)?;
-    let value = checked.clone().unwrap_or_else(|| settings::DEFAULT.to_owned());
-    if checked.as_deref() == cx.control.setting(&name) {
-        let value = settings::with_unit(&name, &value);
-        return Ok(AdminRequestPlan::Already(format!("{name} is {value:?} already")));
-    }
-    let after = seen.setting_changed;
-    Ok(AdminRequestPlan::For(CommandKind::Setting(Setting { name, value, asked_by, after })))
-}
-
 /// The answer for the administrator who has requested this command.
 pub(super) fn success_message(kind: &CommandKind, cx: &Context) -> String {
     match kind {
@@ -254,21 +239,8 @@ pub(super) fn success_message(kind: &CommandKind, cx: &Context) -> String {
                         progress";
             cx.control.with_possible_loss(text.into(), NodeId(replaced.node))
         }
-        CommandKind::Setting(Setting { name, value, .. }) => {
-            let checked = settings::check(name, value).ok().flatten();
-            let value = &settings::with_unit(name, checked.as_deref().unwrap_or(settings::DEFAULT));
-            match Durability::from_name(value) {
-                Some(durability) if name == settings::DURABILITY => {
-                    format!("{name} is {value:?}: {}", durability.permits())
-                }
-                _ if name == settings::ARCHIVE_RECIPIENT && checked.is_some() => format!(
-                    "{name} is {value:?}. An existing archive gets a new full copy under this key. Its earlier states \
-                     are not encrypted again, so keep their key: `packmaster archive list` shows which key each range \
-                     needs"
-                ),
-                _ => format!("{name} is {value:?}"),
-            }
-        }
+        CommandKind::Setting(setting) => settings::reply_text(std::slice::from_ref(setting)),
+        CommandKind::SettingBatch(batch) => settings::reply_text(&batch.changes),
         _ => "done".into(),
     }
 }

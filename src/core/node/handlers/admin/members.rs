@@ -15,13 +15,13 @@ use super::plan::{
 };
 use super::rejection::Rejection;
 use crate::admin::advice::address_taken_text;
-use crate::control::{Member, PROVISIONAL_ID_MIN, Refusal, Role};
+use crate::control::{Member, PROVISIONAL_ID_MIN, Refusal, Role, level_of_peer};
 use crate::delays::NEWCOMER_MS;
 use crate::failover::health::PeerLiveness;
 use crate::node::state::{Context, consensus, members, missing_commits, peers};
 use crate::policy::quorums::{self, VoterCounts};
 use crate::types::{NodeId, Now};
-use crate::versions::skips_a_release;
+use crate::versions::{Release, skips_a_release};
 
 /// Plans `ctl member replace`. The old disk may have transactions that only one other voter has. So all other members
 /// must be in sync, unless the old disk is known to be gone for good.
@@ -271,9 +271,14 @@ fn member_at<'a>(peer: &str, cx: &'a Context) -> Option<&'a Member> {
 
 /// A member that cannot apply the cluster's commands would stop, and then count against the majority.
 fn check_release_fits(newcomer: &MemberMessage, cx: &Context) -> Result<(), Rejection> {
-    // The previous release knows every level. With a new level, also compare the level that the cluster has used.
-    const _: () = assert!(crate::control::COMMAND_LEVEL == 3);
     let MemberMessage { name, release, .. } = newcomer;
+    if level_of_peer(Release::of(release)) < cx.control.command_level() {
+        return Err(format!(
+            "{name} runs packmaster {release}, which lacks a command that the cluster has used: install {} on the host \
+             of {name}, and start that node again",
+            cx.setup.version
+        ).into());
+    }
     let beats = cx.control.members().filter_map(|member| cx.peers.health().heartbeat(member.id));
     let mut versions = beats.map(|beat| &beat.report().version).chain([&cx.setup.version]);
     let Some(other) = versions.find(|version| skips_a_release(version, release)) else {

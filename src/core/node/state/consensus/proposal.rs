@@ -30,6 +30,7 @@ pub fn check_peer_proposal(
         }
         Some(
             Kind::Setting(_)
+            | Kind::SettingBatch(_)
             | Kind::Pause(_)
             | Kind::NodePause(_)
             | Kind::NodeDrain(_)

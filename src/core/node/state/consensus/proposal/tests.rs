@@ -108,6 +108,7 @@ fn commands_that_only_the_leader_decides_are_refused_from_other_nodes() {
         Kind::Elect(Elect { epoch: FAR, ..Default::default() }),
         Kind::Opened(Opened { epoch: 1, seq: FAR, ..Default::default() }),
         Kind::Setting(Setting::default()),
+        Kind::SettingBatch(Default::default()),
         Kind::Pause(Pause { paused: true, ..Default::default() }),
     ];
     let mut core = leader();
