@@ -24,6 +24,7 @@ mod pauses;
 mod peers;
 mod proxies;
 pub(super) mod space;
+mod two_voters;
 
 pub use copies::DIRECTORY_COPIED_CODE;
 pub use missing_commits::COMMITS_MISSING_CODE;
@@ -62,6 +63,7 @@ pub const PROBLEM_KINDS: &[ProblemKind] = &[
     problem_kind("no_raft_leader", Warning, nodes::find_missing_raft_leader),
     problem_kind("failover_paused", Warning, nodes::find_paused_failover),
     problem_kind("host_shared", Warning, members::find_shared_host),
+    problem_kind("two_voters", Warning, two_voters::find_two_voters),
     problem_kind("link_broken", Warning, peers::find_broken_links),
     problem_kind("file_damaged", Warning, data::find_damaged_files),
     problem_kind("data_file_set_aside", Warning, data::find_unaccounted_files),

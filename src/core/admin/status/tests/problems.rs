@@ -442,6 +442,40 @@ fn a_node_that_has_never_heard_a_copy_learns_of_its_commits_from_another_node() 
 }
 
 #[test]
+fn two_voters_are_a_problem_after_a_removal_or_when_no_third_follows() {
+    const JOINED: (&str, u64) = ("member", 2);
+    const LEARNER_JOINED: (&str, u64) = ("member added", 3);
+    const REMOVED: (&str, u64) = ("member", 4);
+    for (decisions, minutes, is_problem) in [
+        (&[JOINED][..], 14, false),
+        (&[JOINED], 15, true),
+        (&[JOINED, LEARNER_JOINED], 0, false),
+        (&[JOINED, REMOVED], 0, true),
+        (&[JOINED, ("member leaves", 4)], 0, true),
+        (&[JOINED, REMOVED, LEARNER_JOINED], 0, true),
+        (&[REMOVED, JOINED], 0, false),
+        (&[], 0, true),
+    ] {
+        let mut view = cluster(2);
+        let wall_us = view.now_wall_us - minutes * 60_000_000;
+        let decision = |(what, node): &(&str, u64)| Decision {
+            what: what.to_string(),
+            node: *node,
+            wall_us,
+            ..Default::default()
+        };
+        view.sketch().history = decisions.iter().map(decision).collect();
+        assert_eq!(codes(&view) == ["two_voters"], is_problem, "{decisions:?}, {minutes}");
+        let (exit_code, line) = render::exit_code_and_line(&status(&view));
+        assert_eq!(
+            (exit_code == 1, line.contains("only voters")),
+            (is_problem, is_problem),
+            "{line}"
+        );
+    }
+}
+
+#[test]
 fn a_commit_limit_that_the_memory_may_not_hold_is_named() {
     use packmaster_proto::control::{MemoryLimit, Process};
     for (commit_bytes, expected) in [(25, &[][..]), (26, &["commit_limit_high"])] {
