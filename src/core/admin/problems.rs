@@ -56,6 +56,7 @@ pub const PROBLEM_KINDS: &[ProblemKind] = &[
     problem_kind("node_down", Warning, nodes::find_down_nodes),
     problem_kind("node_quarantined", Warning, nodes::find_quarantined_nodes),
     problem_kind("node_failing", Warning, nodes::find_failing_nodes),
+    problem_kind(SOCKET_LOST_CODE, Warning, nodes::find_lost_sockets),
     problem_kind("master_disk_slow", Warning, load::find_slow_master),
     problem_kind("falling_behind", Warning, load::find_outrun_work),
     problem_kind("node_not_in_sync", Warning, nodes::find_voters_not_in_sync),
@@ -150,6 +151,9 @@ pub struct Problem {
 
 /// The code of the problem that a node's syncs are slow.
 pub const DISK_SLOW_CODE: &str = "disk_slow";
+
+/// The code of the problem that new clients cannot reach a Unix socket of a node.
+pub(super) const SOCKET_LOST_CODE: &str = "socket_lost";
 
 /// The codes of the problems that say why the change of a member waits.
 pub const REMOVAL_WAITING_CODE: &str = "removal_waiting";

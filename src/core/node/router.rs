@@ -237,6 +237,7 @@ impl Core {
             Input::PeerOdd { peer, kind, what } => consensus::on_peer_oddity(peer, kind, &what, cx),
             Input::Certificate(report) => peers::on_certificate_report(report, cx),
             Input::Enrolment(report) => peers::on_enrolment_report(report, cx),
+            Input::LostSocket(why) => peers::on_lost_socket(why, cx),
             Input::ProxyRefused { name, version } => {
                 self.proxies.on_proxy_refused(name, version, cx)
             }

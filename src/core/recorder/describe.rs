@@ -112,6 +112,7 @@ pub fn describe_input(input: &Input) -> String {
         Input::PeerOdd { peer, kind, what } => format!("about node {peer} ({kind:?}): {what}"),
         Input::Certificate(_) => "the certificate was read".into(),
         Input::Enrolment(_) => "the CA was checked".into(),
+        Input::LostSocket(why) => format!("the sockets were checked: {why:?}"),
         Input::ProxyRefused { name, version } => {
             format!("the proxy {name} of {version} is refused")
         }

@@ -8,6 +8,8 @@ use std::net::{IpAddr, ToSocketAddrs};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::SocketAddr as UnixAddr;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use rustix::net::Shutdown;
@@ -19,6 +21,7 @@ use super::activation::SystemdListener;
 use super::sockets::set_client_tcp_options;
 use super::unix_socket::{self, SocketFile, UnixError};
 use crate::config::{DurusAddress, UnixSocketPermissions, host_and_port};
+use crate::system::lock;
 
 /// Why a listening socket cannot be opened. `key` is its key in the configuration.
 #[derive(Debug, thiserror::Error)]
@@ -57,8 +60,28 @@ pub(crate) struct BoundDurusListener {
     /// The address as configured, for the log.
     pub name: String,
     // Fields are dropped in this order.
-    socket: ListeningSocket,
-    _file: Option<SocketFile>,
+    socket: Mutex<Arc<ListeningSocket>>,
+    path: Option<SocketPath>,
+}
+
+/// The path at which clients look for a Unix socket.
+struct SocketPath {
+    path: PathBuf,
+    /// As from `file_at`, when the socket was bound.
+    inode: Mutex<Option<(u64, u64)>>,
+    /// None if the file is systemd's.
+    own_file: Option<(UnixSocketPermissions, SocketFile)>,
+}
+
+impl SocketPath {
+    fn of_own(file: SocketFile, permissions: &UnixSocketPermissions) -> SocketPath {
+        let path = SocketPath::of_systemd(file.0.clone());
+        SocketPath { own_file: Some((permissions.clone(), file)), ..path }
+    }
+
+    fn of_systemd(path: PathBuf) -> SocketPath {
+        SocketPath { inode: Mutex::new(unix_socket::file_at(&path)), path, own_file: None }
+    }
 }
 
 enum ListeningSocket {
@@ -89,12 +112,13 @@ pub(crate) async fn bind_durus(
 ) -> Result<BoundDurusListener, BindError> {
     let name = address.to_string();
     let failed = |source| BindError::Socket { key, name: address.to_string(), source };
-    let (socket, file) = match address {
+    let (socket, path) = match address {
         DurusAddress::Tcp(address) => (ListeningSocket::Tcp(bind_tcp(key, address).await?), None),
         DurusAddress::Path(path) => {
             let (listener, file) = unix_socket::listen(path, permissions)
                 .map_err(|source| BindError::Unix { key, name: name.clone(), source })?;
-            (ListeningSocket::Unix(unix(listener).map_err(failed)?), Some(file))
+            let path = SocketPath::of_own(file, permissions);
+            (ListeningSocket::Unix(unix(listener).map_err(failed)?), Some(path))
         }
         DurusAddress::Abstract(abstract_name) => {
             let bind = || {
@@ -104,7 +128,7 @@ pub(crate) async fn bind_durus(
             (ListeningSocket::Unix(bind().map_err(failed)?), None)
         }
     };
-    Ok(BoundDurusListener { name, socket, _file: file })
+    Ok(BoundDurusListener::new(name, socket, path))
 }
 
 /// Takes a socket from systemd, which also owns the files of its Unix sockets.
@@ -129,7 +153,7 @@ pub(crate) fn adopt_systemd_listener(
         }
     };
     match adopted {
-        Ok(socket) => Ok(BoundDurusListener { name, socket, _file: None }),
+        Ok(socket) => Ok(BoundDurusListener::of_systemd(name, socket)),
         Err(source) => Err(BindError::Socket { key: "LISTEN_FDS", name, source }),
     }
 }
@@ -138,18 +162,22 @@ pub(crate) fn adopt_systemd_listener(
 pub(crate) fn adopt_inherited_listener(
     name: String,
     socket: OwnedFd,
+    permissions: &UnixSocketPermissions,
 ) -> io::Result<BoundDurusListener> {
     let socket = match rustix::net::sockopt::socket_domain(&socket)? {
         rustix::net::AddressFamily::UNIX => ListeningSocket::Unix(unix(socket.into())?),
         _ => ListeningSocket::Tcp(TcpListener::from_std(socket.into())?),
     };
-    let file = name.starts_with('/').then(|| SocketFile(name.clone().into()));
-    Ok(BoundDurusListener { name, socket, _file: file })
+    if !name.starts_with('/') {
+        return Ok(BoundDurusListener::of_systemd(name, socket));
+    }
+    let path = SocketPath::of_own(SocketFile(name.clone().into()), permissions);
+    Ok(BoundDurusListener::new(name, socket, Some(path)))
 }
 
-impl AsFd for BoundDurusListener {
+impl AsFd for ListeningSocket {
     fn as_fd(&self) -> BorrowedFd<'_> {
-        match &self.socket {
+        match self {
             ListeningSocket::Tcp(listener) => listener.as_fd(),
             ListeningSocket::Unix(listener) => listener.as_fd(),
         }
@@ -170,9 +198,53 @@ pub(crate) fn unix(listener: std::os::unix::net::UnixListener) -> io::Result<Uni
 }
 
 impl BoundDurusListener {
+    fn new(name: String, socket: ListeningSocket, path: Option<SocketPath>) -> BoundDurusListener {
+        BoundDurusListener { name, socket: Mutex::new(Arc::new(socket)), path }
+    }
+
+    /// For a socket without a file of this process.
+    fn of_systemd(name: String, socket: ListeningSocket) -> BoundDurusListener {
+        let path = match &socket {
+            ListeningSocket::Tcp(_) => None,
+            ListeningSocket::Unix(listener) => listener.local_addr().ok(),
+        };
+        let path = path.as_ref().and_then(|address| address.as_pathname()).map(PathBuf::from);
+        // A sandbox may hide the file.
+        let path = path.map(SocketPath::of_systemd).filter(|path| lock(&path.inode).is_some());
+        BoundDurusListener::new(name, socket, path)
+    }
+
+    /// The socket that listens at present.
+    pub fn socket(&self) -> Arc<impl AsFd + use<>> {
+        lock(&self.socket).clone()
+    }
+
+    pub fn has_path(&self) -> bool {
+        self.path.is_some()
+    }
+
+    /// Listens anew if the path no longer leads to the socket. Returns whether it has, or else why it cannot. A running
+    /// `accept` must then begin again.
+    pub fn keep_path(&self) -> Result<bool, String> {
+        let Some(SocketPath { path, inode, own_file }) = &self.path else { return Ok(false) };
+        if unix_socket::file_at(path).is_some_and(|file| Some(file) == *lock(inode)) {
+            return Ok(false);
+        }
+        let Some((permissions, _)) = own_file else {
+            return Err("its file is systemd's: restart the socket's unit".to_owned());
+        };
+        let listener =
+            unix_socket::bind_and_listen(path, permissions).map_err(|why| why.to_string())?;
+        let listener = unix(listener).map_err(|why| why.to_string())?;
+        *lock(inode) = unix_socket::file_at(path);
+        *lock(&self.socket) = Arc::new(ListeningSocket::Unix(listener));
+        Ok(true)
+    }
+
     /// Returns the next client, its IP address (None on a Unix socket), and a description of it for the log.
     pub async fn accept(&self) -> io::Result<(AcceptedStream, Option<IpAddr>, String)> {
-        match &self.socket {
+        let socket = lock(&self.socket).clone();
+        match &*socket {
             ListeningSocket::Tcp(listener) => {
                 let (stream, from) = listener.accept().await?;
                 set_client_tcp_options(&stream)?;

@@ -4,13 +4,13 @@
 //! is a socket on which no process listens. Nothing else is ever removed.
 
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{FileTypeExt, PermissionsExt, chown};
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt, chown};
 use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 
 use nix::unistd::{Group, User};
-use rustix::fs::Mode;
-use rustix::process::umask;
+use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, socket_with};
 
 use crate::bound_fs::{self, BoundPath};
 use crate::config::UnixSocketPermissions;
@@ -38,6 +38,13 @@ pub(crate) enum UnixError {
 #[derive(Debug)]
 pub struct SocketFile(pub(crate) PathBuf);
 
+impl SocketFile {
+    fn keep(mut self) {
+        drop(std::mem::take(&mut self.0));
+        std::mem::forget(self);
+    }
+}
+
 impl Drop for SocketFile {
     fn drop(&mut self) {
         // Another process may already use the name. If the file stays, the next process removes it.
@@ -45,34 +52,55 @@ impl Drop for SocketFile {
     }
 }
 
-/// Listens on `path`. Must be called before other threads create files, since the umask applies to the whole process.
+/// Listens on `path`.
 pub fn listen(
     path: &Path,
     permissions: &UnixSocketPermissions,
 ) -> Result<(UnixListener, SocketFile), UnixError> {
+    Ok((bind_and_listen(path, permissions)?, SocketFile(path.to_path_buf())))
+}
+
+pub(super) fn bind_and_listen(
+    path: &Path,
+    permissions: &UnixSocketPermissions,
+) -> Result<UnixListener, UnixError> {
     let owner = permissions.owner.as_deref().map(resolve_uid).transpose()?;
     let group = permissions.group.as_deref().map(resolve_gid).transpose()?;
     let place = locate(path)?;
     remove_stale_socket_file(&place)?;
-    // No process may connect before owner and permissions are set.
-    let usual = umask(Mode::from_raw_mode(0o777));
-    let bound = UnixListener::bind(&place);
-    umask(usual);
-    let listener = bound.map_err(|source| match source.kind() {
+    let failed = |source: io::Error| match source.kind() {
         ErrorKind::AddrInUse => UnixError::InUse,
         ErrorKind::NotFound => UnixError::NoDirectory,
         _ => to_unix_error("create it", "a user that may write to its directory", source),
-    })?;
-    let file = SocketFile(path.to_path_buf());
+    };
+    let socket = bind(&place).map_err(failed)?;
+    // It removes the file after a failure, since nothing listens then.
+    let unfinished = SocketFile(path.to_path_buf());
     if owner.is_some() || group.is_some() {
         let verb = "give it to listen.unix.owner and group";
         let remedy = "root, or remove these settings. Under systemd, see \"Unix sockets\" in guides/debian.md";
         chown(&place, owner, group).map_err(|source| to_unix_error(verb, remedy, source))?;
     }
-    let mode = 0o777 & !permissions.umask.unwrap_or(usual.as_raw_mode());
-    std::fs::set_permissions(&place, std::fs::Permissions::from_mode(mode))
-        .map_err(|source| to_unix_error("set its permissions", "root", source))?;
-    Ok((listener, file))
+    if let Some(umask) = permissions.umask {
+        std::fs::set_permissions(&place, std::fs::Permissions::from_mode(0o777 & !umask))
+            .map_err(|source| to_unix_error("set its permissions", "root", source))?;
+    }
+    // Only now can a process connect. The kernel lowers the length of the queue to its limit.
+    rustix::net::listen(&socket, i32::MAX).map_err(|errno| failed(errno.into()))?;
+    unfinished.keep();
+    Ok(socket.into())
+}
+
+fn bind(path: &Path) -> io::Result<OwnedFd> {
+    let socket = socket_with(AddressFamily::UNIX, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
+    rustix::net::bind(&socket, &SocketAddrUnix::new(path)?)?;
+    Ok(socket)
+}
+
+/// The device and the inode of what is at `path`. A socket keeps its inode, even after its file is removed.
+pub(super) fn file_at(path: &Path) -> Option<(u64, u64)> {
+    let file = bound_fs::path_for_use(path).ok()?.metadata().ok()?;
+    Some((file.dev(), file.ino()))
 }
 
 /// Fails for a path that is too long for clients, even if the node has a shorter one.
@@ -126,7 +154,6 @@ fn resolve_gid(name: &str) -> Result<u32, UnixError> {
 #[cfg(test)]
 mod tests {
     use std::assert_matches;
-    use std::os::unix::fs::MetadataExt;
 
     use super::*;
 

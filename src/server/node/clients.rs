@@ -6,3 +6,4 @@ pub(crate) mod connections;
 pub(crate) mod durus_listener;
 pub(crate) mod limits;
 pub(crate) mod proxy_link;
+mod socket_paths;

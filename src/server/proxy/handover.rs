@@ -290,6 +290,7 @@ impl HandoverSender {
         writeln!(file, "{manifest}")?;
         file.write_all(&sessions)?;
         file.rewind()?;
+        let listeners = Vec::from_iter(listeners.iter().map(|bound| bound.socket()));
         let sockets = listeners.iter().map(AsFd::as_fd).chain(streams.iter().map(AsFd::as_fd));
         send_fds_into_socket_pair(&Vec::from_iter([file.as_fd()].into_iter().chain(sockets)))
     }

@@ -51,6 +51,8 @@ pub struct ProxyStatusReport {
     pub version: String,
     pub listeners: Vec<String>,
     pub certificate_days_left: Option<i64>,
+    /// A Unix socket that new clients cannot reach, and why.
+    pub lost_socket: Option<String>,
     #[serde(flatten)]
     pub status: Status,
 }
@@ -88,7 +90,10 @@ impl ProxyStatusServer {
         for node in &mut status.nodes {
             node.error = self.dialer.lock_link_errors().get(&node.address).map(ToString::to_string);
         }
+        let lost_socket = self.client_state.lost_socket();
+        status.ready &= lost_socket.is_none();
         Ok(ProxyStatusReport {
+            lost_socket,
             pid: std::process::id(),
             version: env!("CARGO_PKG_VERSION").into(),
             listeners: self.listener_names.clone(),

@@ -375,7 +375,10 @@ impl ProxyResources {
             let rules = own
                 .map(|listener| ListenerAccessRules::from_config(listener, cluster_name, log))
                 .transpose()?;
-            all.push((bind::adopt_inherited_listener(name, socket)?, rules.unwrap_or_default()));
+            all.push((
+                bind::adopt_inherited_listener(name, socket, &config.unix)?,
+                rules.unwrap_or_default(),
+            ));
         }
         if all.is_empty() {
             let addresses = (&config.durus[..], &config.listeners[..]);

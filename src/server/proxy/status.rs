@@ -164,7 +164,7 @@ fn rollback_steps(report: &ProxyStatusReport) -> Vec<NextStep> {
 }
 
 fn format_status_report(report: &ProxyStatusReport) -> String {
-    let ProxyStatusReport { pid, version, listeners, certificate_days_left, status } = report;
+    let ProxyStatusReport { pid, version, listeners, certificate_days_left, status, .. } = report;
     let syncs = &status.syncs;
     let followed = status.nodes.iter().find(|node| node.followed);
     let spare = status.nodes.iter().filter(|node| !node.followed && node.is_ready()).count();
@@ -172,6 +172,9 @@ fn format_status_report(report: &ProxyStatusReport) -> String {
     let mut lines = vec![match followed.and_then(|node| node.name.as_ref()) {
         _ if status.draining => {
             format!("Draining: accepts no new clients, and still has {clients}.")
+        }
+        _ if let Some(why) = &report.lost_socket => {
+            format!("Not ready: new clients cannot connect to {why}.")
         }
         _ if status.other_cluster => {
             "Not ready: the proxy reaches only another cluster, so it disconnects its clients."
@@ -202,6 +205,7 @@ fn format_status_report(report: &ProxyStatusReport) -> String {
     if let Some(node) = followed
         && !status.ready
         && !status.draining
+        && report.lost_socket.is_none()
     {
         // The proxy's certificate does not allow it to read the cluster's status.
         let why = "shows the state of the cluster";

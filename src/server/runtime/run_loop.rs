@@ -189,6 +189,7 @@ fn input_kind_name(input: &Input) -> &'static str {
         Input::PeerDown { .. } | Input::PeerUnusable { .. } => "peer down",
         Input::PeerOdd { .. } => "odd peer",
         Input::Certificate(_) | Input::Enrolment(_) => "certificate",
+        Input::LostSocket(_) => "lost socket",
         Input::ProxyRefused { .. } => "proxy refused",
         Input::Newcomer { .. } => "newcomer",
         Input::Moved { .. } => "moved member",

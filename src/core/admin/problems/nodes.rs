@@ -117,3 +117,19 @@ pub(super) fn find_paused_failover(facts: &Facts<'_>) -> Vec<Finding> {
     };
     vec![Finding::new("Automatic failover is paused.", advice.step()).omit_from_summary()]
 }
+
+pub(super) fn find_lost_sockets(facts: &Facts<'_>) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for (member, beat) in facts.view.fresh_beats() {
+        let (name, why) = (&member.name, &beat.report().lost_socket);
+        if !why.is_empty() {
+            let text = format!("New clients of {name} cannot connect to {why}.");
+            let advice = super::advise_log(
+                name,
+                "shows since when. The node keeps trying to create the socket",
+            );
+            findings.push(Finding::new(text, advice).about(name));
+        }
+    }
+    findings
+}

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::admin::model::words::NodeRole;
 use crate::admin::model::{NodeStatus, Status};
+use crate::admin::problems::SOCKET_LOST_CODE;
 use crate::admin::view::ClusterView;
 use crate::control::DecisionKind;
 use crate::delays::{CUT_OFF_MS, SWITCH_MS};
@@ -70,6 +71,9 @@ pub enum ReadinessFailure {
     /// The node was drained with `ctl drain`.
     #[error("this node is drained")]
     Drained,
+    /// The path of a Unix socket does not lead to this node.
+    #[error("new clients cannot reach a Unix socket of this node: see `packmaster status`")]
+    SocketLost,
     /// The check asked for a slave, but this node is the master.
     #[error("this is the master")]
     IsMaster,
@@ -185,6 +189,11 @@ fn is_drained_non_master(status: &Status) -> bool {
     status.maintenance.drained.contains(&status.answered_by) && !is_master_per_status(status)
 }
 
+fn has_lost_socket(status: &Status) -> bool {
+    let mut lost = status.problems.iter().filter(|problem| problem.code == SOCKET_LOST_CODE);
+    lost.any(|problem| problem.subject.as_ref() == Some(&status.answered_by))
+}
+
 /// Whether this node is the master, and has a majority.
 pub fn is_master(status: &Status) -> Judgement {
     match (&status.master, status.readiness.isolation) {
@@ -228,6 +237,7 @@ pub fn is_ready(status: &Status) -> Judgement {
     match status.readiness.isolation {
         _ if own.is(NodeRole::Witness) => Err(ReadinessFailure::Witness),
         _ if is_drained_non_master(status) => Err(ReadinessFailure::Drained),
+        _ if has_lost_socket(status) => Err(ReadinessFailure::SocketLost),
         Some(isolation) => Err(ReadinessFailure::Isolated(isolation)),
         None if status.master.is_none() => Err(ReadinessFailure::NoMaster),
         None if !own.in_step => Err(ReadinessFailure::NotInStep(own.state_in_words().to_owned())),

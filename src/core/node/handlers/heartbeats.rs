@@ -346,6 +346,7 @@ pub fn base_node_report(cx: &Context) -> NodeReport {
         process: Some(cx.setup.process.clone()),
         certificate: cx.peers.own_certificate_report().cloned(),
         enrolment: cx.peers.builtin_ca_report().cloned(),
+        lost_socket: cx.peers.lost_socket().clone(),
         members_changed: cx.control.members_changed(),
         absent_processes: processes_of_absent_members(cx),
         loss_seen_by_proxy_wall_us: cx.loss_signs.seen_by_proxy_wall_us(),

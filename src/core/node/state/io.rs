@@ -206,6 +206,8 @@ pub enum Input {
     },
     /// What this node knows of the cluster's own certificate authority (CA).
     Enrolment(EnrolmentReport),
+    /// A Unix socket that new clients cannot reach, with the reason. Empty when there is none any more.
+    LostSocket(String),
 }
 
 /// Why a process exits.

@@ -57,6 +57,8 @@ pub struct Peers {
     own_certificate_report: Option<CertificateReport>,
     /// What this node knows of the cluster's own CA. None unless `serve` or `join` has created this node.
     builtin_ca_report: Option<EnrolmentReport>,
+    /// As in this node's `NodeReport`.
+    lost_socket: String,
 }
 
 impl Peers {
@@ -75,6 +77,7 @@ impl Peers {
             listening_since: None,
             own_certificate_report: None,
             builtin_ca_report: None,
+            lost_socket: String::new(),
         }
     }
 
@@ -85,7 +88,7 @@ impl Peers {
 
     getters!(as_ref own_certificate_report: CertificateReport, builtin_ca_report: EnrolmentReport);
     getters!(ref health: PeerHealthTable, unproved_claims: PeerClaimCounter, oddities: PeerOddityLog);
-    getters!(ref awaited_seq_by_node: BTreeMap<NodeId, Seq>);
+    getters!(ref awaited_seq_by_node: BTreeMap<NodeId, Seq>, lost_socket: String);
     getters!(copy is_dozing: bool);
 
     /// From when the wait for the answer to a fetch or a repair counts. While a long message arrives from the peer,
@@ -233,6 +236,11 @@ pub fn check_answer_plausible(from: NodeId, answer: &MasterAnswer, cx: &mut Cont
         _ => Ok(()),
     };
     consensus::check_plausible(from, number, cx)
+}
+
+pub fn on_lost_socket(why: String, cx: &mut Context) {
+    cx.peers.lost_socket = why;
+    cx.request_heartbeat();
 }
 
 pub fn on_enrolment_report(report: EnrolmentReport, cx: &mut Context) {

@@ -251,6 +251,8 @@ pub(crate) struct SharedClientState {
     pub(in crate::node) accept_pause_lock: RwLock<()>,
     pub(in crate::node) accept_interrupt: Notify,
     pub admission: Arc<IpAllowlistFilter>,
+    /// By the name of a listener: why its path does not lead to it.
+    pub(super) lost_sockets: std::sync::Mutex<std::collections::BTreeMap<String, String>>,
 }
 
 impl SharedClientState {
@@ -277,6 +279,7 @@ impl SharedClientState {
             accept_pause_lock: RwLock::default(),
             accept_interrupt: Notify::new(),
             admission,
+            lost_sockets: Default::default(),
         })
     }
 

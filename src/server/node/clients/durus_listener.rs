@@ -26,6 +26,7 @@ use super::client_names::{self, LocalClient};
 use super::connections as clients;
 use super::connections::SharedClientState;
 use super::limits::{self, ClientConnectionQuota};
+use super::socket_paths;
 use crate::config::{DurusAddress, Listener, Networks, UnixSocketPermissions};
 use crate::net::activation::SystemdListener;
 use crate::net::admission::PortKind;
@@ -126,10 +127,12 @@ pub(crate) async fn accept(
         };
         connections.spawn(gate.clone().serve(conn, Ok(stream), counted, from, None));
     }
+    let mut path_keeper = Box::pin(socket_paths::keep_path(&port, &listener));
     loop {
         let _accepting = port.accept_pause_lock.read().await;
         let accepted = tokio::select! {
             () = port.accept_interrupt.notified() => continue,
+            () = &mut path_keeper => continue,
             accepted = listener.accept() => accepted,
             Some(ended) = connections.join_next() => match ended {
                 Ok(Err(error)) => Err(error),
@@ -163,6 +166,7 @@ pub(crate) async fn accept(
         }
     }
     // From now on no new client can connect and expect to be served.
+    drop(path_keeper);
     drop(listener);
     port.stop.wait_for_shutdown().await;
     // A connection that was accepted just now is not in the table until its task runs.

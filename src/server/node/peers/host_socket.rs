@@ -90,8 +90,8 @@ pub fn bind_abstract(config: &Config) -> Result<Option<HostListener>, BindError>
     }))
 }
 
-/// Opens the socket. A failure is fatal only if the path is configured. Must be called before other threads create
-/// files (see `unix_socket::listen`). On a full XFS, the socket gets its space from the reserve of `disk`.
+/// Opens the socket. A failure is fatal only if the path is configured. On a full XFS, the socket gets its space
+/// from the reserve of `disk`.
 pub fn bind_file(
     config: &Config,
     disk: Option<&dyn Disk>,

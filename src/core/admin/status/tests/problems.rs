@@ -153,6 +153,7 @@ const BESIDE_THE_VERDICT: &[(&str, Damage)] = &[
         let expires_s = view.now_wall_us / 1_000_000 + 86_400;
         report(view, 1).certificate = Some(CertificateReport { expires_s, ..Default::default() });
     }),
+    ("socket_lost", |view| report(view, 3).lost_socket = "/run/s: no directory".into()),
     ("clock_wrong", |view| report(view, 3).wall_us = HOUR_US),
     ("disk_slow", |view| report(view, 3).slow_disk_ms = 300),
     ("falling_behind", |view| edit(view, 3).outrun = Some(outrun(Chase::PackedFile))),
