@@ -4,7 +4,7 @@
 //! it cannot use and why, and does not start.
 
 use std::io::{self, ErrorKind, IoSlice};
-use std::net::{IpAddr, ToSocketAddrs};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::SocketAddr as UnixAddr;
@@ -95,6 +95,18 @@ pub(crate) async fn bind_tcp(key: &'static str, address: &str) -> Result<TcpList
     TcpListener::bind(address).await.map_err(failed)
 }
 
+/// Where to listen for the Durus clients of HOST:PORT. Stock clients try only the IPv4 address of a name. So if that
+/// port is in use, no other address may stand in for it.
+pub fn resolve_client_port(address: &str) -> io::Result<SocketAddr> {
+    let is_foreign = |found: &SocketAddr| {
+        let mut any_port = *found;
+        any_port.set_port(0);
+        std::net::UdpSocket::bind(any_port).is_err()
+    };
+    let best = address.to_socket_addrs()?.min_by_key(|found| (found.is_ipv6(), is_foreign(found)));
+    best.ok_or_else(|| io::Error::other("the host name has no IP address"))
+}
+
 /// Fails if HOST in HOST:PORT is not an address of this machine now, as after a boot without a network. Ignores PORT.
 pub(crate) fn check_local(key: &'static str, address: &str) -> Result<(), BindError> {
     let bind_any_port = || {
@@ -113,7 +125,10 @@ pub(crate) async fn bind_durus(
     let name = address.to_string();
     let failed = |source| BindError::Socket { key, name: address.to_string(), source };
     let (socket, path) = match address {
-        DurusAddress::Tcp(address) => (ListeningSocket::Tcp(bind_tcp(key, address).await?), None),
+        DurusAddress::Tcp(address) => {
+            let listener = TcpListener::bind(resolve_client_port(address).map_err(failed)?).await;
+            (ListeningSocket::Tcp(listener.map_err(failed)?), None)
+        }
         DurusAddress::Path(path) => {
             let (listener, file) = unix_socket::listen(path, permissions)
                 .map_err(|source| BindError::Unix { key, name: name.clone(), source })?;

@@ -22,6 +22,9 @@ pub fn check_new_addresses(
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     for (key, address) in listen_addresses(new).into_iter().filter(|entry| !known.contains(entry)) {
         let result: Result<(), BindError> = match (check, &address) {
+            (ListenCheck::Bind, DurusAddress::Tcp(address)) if key != "listen.durus" => {
+                runtime.block_on(bind::bind_tcp(key, address)).map(drop)
+            }
             (ListenCheck::Bind, _) => {
                 runtime.block_on(bind::bind_durus(key, &address, &new.listen.unix)).map(drop)
             }

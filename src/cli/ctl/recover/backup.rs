@@ -38,6 +38,7 @@ use packmaster_server::config::OutputFormat;
 use packmaster_server::disk::HashBehind;
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::errln;
+use packmaster_server::net::bind::resolve_client_port;
 use packmaster_server::system::{parent, wall_us};
 use part::PartialBackupFile;
 use prost::Message;
@@ -309,7 +310,8 @@ pub(in crate::ctl) fn serve_past_state(
 ) -> Result<CtlOutput, Failure> {
     args.state.at.refuse_if_clocks_disagree(client)?;
     // Binds first, so that nothing is copied if the address is in use.
-    let listener = TcpListener::bind(&args.listen)
+    let listener = resolve_client_port(&args.listen)
+        .and_then(TcpListener::bind)
         .map_err(|error| Failure::Refused(format!("cannot listen on {}: {error}", args.listen)))?;
     let transfer = BackupTransfer::new(client, args.state);
     let copy = transfer.copy_to_new_writer(|_| UnnamedFile::create());

@@ -19,6 +19,7 @@ use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::enrolment::kind::{DirectoryKind, End};
 use packmaster_server::enrolment::original::{self, ImportedFileStamp};
 use packmaster_server::enrolment::{address, issuer, privacy};
+use packmaster_server::net::bind::resolve_client_port;
 use packmaster_server::node::admin::archiver::TAKEOVER_MARKER_FILE;
 use packmaster_server::node::datadir::prepare::check_import;
 use packmaster_server::node::init::import_database_file;
@@ -494,7 +495,8 @@ fn serve_read_only(single: &SingleNodeArgs, file: &Path) -> Result<()> {
         imported::refuse_if_marked(file, &home, None)?;
     }
     let address = address::format_host_port(&single.host, single.port());
-    let listener = std::net::TcpListener::bind(&address)
+    let listener = resolve_client_port(&address)
+        .and_then(std::net::TcpListener::bind)
         .with_context(|| format!("cannot listen on {address}"))?;
     let objects = past::locate_objects_as_of(file, &past::PointInTime::default())?;
     serve::announce_and_serve(&listener, objects, &file.display().to_string())

@@ -19,6 +19,7 @@ use packmaster_core::durus::wire::{
 use packmaster_core::durus::{Limits, wire};
 use packmaster_core::pack::layout::ObjectLocations;
 use packmaster_core::types::Oid;
+use packmaster_server::net::bind::resolve_client_port;
 use packmaster_server::system::lock;
 use packmaster_server::{errln, outln};
 
@@ -47,7 +48,8 @@ struct ServerState {
 }
 
 pub fn serve_file_read_only(args: &Args) -> Result<()> {
-    let listener = TcpListener::bind(&args.listen)
+    let listener = resolve_client_port(&args.listen)
+        .and_then(TcpListener::bind)
         .with_context(|| format!("cannot listen on {}", args.listen))?;
     let objects = past::locate_objects_as_of(&args.file, &args.at)?;
     announce_and_serve(&listener, objects, &args.file.display().to_string())
