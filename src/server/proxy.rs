@@ -38,8 +38,7 @@ use crate::system::print_error_and_fail;
     after_help = "In a cluster created with `serve`, use `packmaster invite --proxy` and `packmaster join` instead.\n\
         Example: packmaster proxy --listen /tmp/proxy.sock --nodes db1:3972,db2:3972,db3:3972\n\nSIGTERM and SIGINT \
         close the listeners at once, so that another proxy can take the addresses. Clients may stay for\nthe time set \
-        in `drain`, and are then disconnected between two commands. SIGHUP reopens the log and reloads the\n\
-        certificate."
+        in `drain`, and are then disconnected between two commands. SIGHUP reloads the certificate."
 )]
 pub struct Args {
     #[command(subcommand)]

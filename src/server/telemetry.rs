@@ -22,7 +22,7 @@ pub(crate) mod testing;
 mod timeline;
 
 pub use log::start;
-pub(crate) use log::{LogReopenTrigger, Logging, TelemetryError};
+pub(crate) use log::{Logging, TelemetryError};
 use packmaster_core::admin::model::Status;
 
 use crate::system::{lock, wall_us};

@@ -41,7 +41,7 @@ use super::exposure;
 use super::peers::hello::OwnIdentity;
 use super::peers::join;
 use super::server::{
-    CoreInputChannel, NodeExitOutcome, NodeResources, Pages, reopen_log_on_sighup, runtime, serve,
+    CoreInputChannel, NodeExitOutcome, NodeResources, Pages, notify_on_sighup, runtime, serve,
     stop_on_signals, stop_on_stdin_eof,
 };
 use super::starting::StartupServer;
@@ -79,8 +79,8 @@ mod core_setup;
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "Example: packmaster node --config /etc/packmaster.toml --set node=n2\n\nOn SIGTERM or SIGINT, \
-    a master hands over to another node, and then the node stops. A second signal stops it at once.\nSIGHUP reopens \
-    the log file (for logrotate), and reloads the certificate."
+    a master hands over to another node, and then the node stops. A second signal stops it at once.\nSIGHUP reloads \
+    the certificate."
 )]
 pub struct Args {
     /// Configuration file; `packmaster config example` prints one
@@ -278,7 +278,7 @@ fn run_node(
     let early_signals = Pid1StartupSignals::install_exit_handlers();
     let runtime = runtime()?;
     let sighup_notifier = Arc::new(Notify::new());
-    reopen_log_on_sighup(&runtime, logging.reopen.clone(), sighup_notifier.clone(), log.clone())?;
+    notify_on_sighup(&runtime, sighup_notifier.clone(), log.clone())?;
     let (stop, stop_receiver) = ShutdownSender::pair();
     let stop = Arc::new(stop);
     if args.exit_with_stdin {

@@ -52,7 +52,6 @@ pub(crate) use crate::runtime::threads::RaftStore;
 use crate::runtime::threads::{JobThreads, RaftWork, Worker};
 use crate::runtime::{STOP_WITHIN, readers, run_loop, systemd, threads};
 use crate::security::TransportSecurity;
-use crate::telemetry::LogReopenTrigger;
 use crate::telemetry::observer::Observer;
 
 /// Sockets need little time, and everything slow has its own thread.
@@ -218,11 +217,9 @@ pub(crate) fn stop_on_signals(
     Ok(())
 }
 
-/// SIGHUP opens the log file again and notifies `hung_up`. SIGUSR1 and SIGUSR2 do nothing, instead of ending the
-/// process.
-pub(crate) fn reopen_log_on_sighup(
+/// SIGHUP notifies `hung_up`. SIGUSR1 and SIGUSR2 do nothing, instead of ending the process.
+pub(crate) fn notify_on_sighup(
     runtime: &Runtime,
-    reopen: LogReopenTrigger,
     hung_up: Arc<Notify>,
     log: Logger,
 ) -> Result<(), ServeError> {
@@ -234,12 +231,7 @@ pub(crate) fn reopen_log_on_sighup(
     }
     runtime.spawn(async move {
         while hangup.recv().await.is_some() {
-            reopen.request_reopen();
-            info!(
-                log,
-                "SIGHUP: opening the log file again, and reading the files of the certificate; the \
-                        configuration is read only at the start"
-            );
+            info!(log, "SIGHUP: reading the files of the certificate; the configuration is read only at the start");
             hung_up.notify_one();
         }
     });

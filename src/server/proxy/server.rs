@@ -202,7 +202,7 @@ pub fn run(mut config: ProxyConfig, exit_with_stdin: bool) -> Result<(), ProxyEr
     let (stop, stop_signal) = ShutdownSender::pair();
     let drain = Arc::new(drain);
     let hung_up = Arc::new(Notify::new());
-    server::reopen_log_on_sighup(&runtime, logging.reopen.clone(), hung_up.clone(), log.clone())?;
+    server::notify_on_sighup(&runtime, hung_up.clone(), log.clone())?;
     server::stop_on_signals(&runtime, drain.clone(), log.clone())?;
     if exit_with_stdin {
         server::stop_on_stdin_eof(drain.clone(), || false, log.clone())?;

@@ -10,11 +10,10 @@ pub mod rooms;
 mod seldom;
 mod tail;
 
-use std::fs::{File, OpenOptions};
+use std::fs::{File, Metadata, OpenOptions};
 use std::io::{self, IsTerminal, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime};
 
@@ -29,6 +28,7 @@ pub use tail::Excerpt;
 use tail::Tail;
 
 use super::lock;
+use crate::bound_fs;
 use crate::config::{Log, LogFormat};
 use crate::terminal::escaped;
 
@@ -47,7 +47,6 @@ pub enum TelemetryError {
 /// The log. Dropping it writes all queued records.
 pub struct Logging {
     pub log: Logger,
-    pub reopen: LogReopenTrigger,
     pub control: Arc<SharedLogState>,
     _flush_guard: slog_async::AsyncGuard,
 }
@@ -96,42 +95,29 @@ impl SharedLogState {
     }
 }
 
-/// Opens the log file again by its name, after logrotate or a person has renamed it. Does nothing without a log file.
-#[derive(Clone, Default)]
-pub struct LogReopenTrigger(Arc<AtomicBool>);
-
-impl LogReopenTrigger {
-    /// The next record goes to the new file.
-    pub(crate) fn request_reopen(&self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-}
-
-/// A log file. One thread writes it, one record at a time.
+/// A log file, which follows its path after logrotate or a person has renamed or removed it. One thread writes it, one
+/// record at a time.
 struct LogFile {
     path: PathBuf,
     file: File,
-    reopen_trigger: LogReopenTrigger,
+    has_reopening_failed: bool,
 }
 
 fn open_file(path: &Path) -> io::Result<File> {
-    OpenOptions::new()
-        .append(true)
-        .create(true)
-        .mode(0o600)
-        .open(crate::bound_fs::path_for_change(path)?)
+    OpenOptions::new().append(true).create(true).mode(0o600).open(bound_fs::path_for_change(path)?)
 }
 
 impl Write for LogFile {
     fn write(&mut self, record: &[u8]) -> io::Result<usize> {
-        if self.reopen_trigger.0.swap(false, Ordering::Relaxed) {
-            match open_file(&self.path) {
-                Ok(file) => self.file = file,
-                // Continues with the old file.
-                Err(error) => {
-                    let path = self.path.display();
-                    writeln!(self.file, "cannot open the log file {path} again: {error}")?;
-                }
+        let identity = |file: Metadata| (file.dev(), file.ino());
+        let at_path = bound_fs::path_for_use(&self.path).and_then(|path| path.metadata());
+        if at_path.map(identity).ok() != Some(identity(self.file.metadata()?)) {
+            let reopened = open_file(&self.path).map(|file| self.file = file);
+            let had_failed = std::mem::replace(&mut self.has_reopening_failed, reopened.is_err());
+            // Continues with the old file.
+            if let (Err(error), false) = (reopened, had_failed) {
+                let path = self.path.display();
+                writeln!(self.file, "cannot open the log file {path} again: {error}")?;
             }
         }
         self.file.write(record)
@@ -157,19 +143,17 @@ pub(crate) fn start_with_console(
     let is_default =
         config.file.is_none() && config.format == LogFormat::Text && config.level == Level::Info;
     let is_brief = has_console && is_default && io::stderr().is_terminal();
-    let reopen = LogReopenTrigger::default();
     let control = SharedLogState::new(node, config.level);
-    let (log, writer) = build_logger(config, is_brief, &reopen, &control)?;
+    let (log, writer) = build_logger(config, is_brief, &control)?;
     // After a reset, a library that logs while the process ends would panic.
     slog_scope::set_global_logger(log.new(slog::o!("from" => "library"))).cancel_reset();
     slog_stdlog::init().map_err(|_| TelemetryError::Twice)?;
-    Ok(Logging { log, reopen, control, _flush_guard: writer })
+    Ok(Logging { log, control, _flush_guard: writer })
 }
 
 fn build_logger(
     config: &Log,
     is_brief: bool,
-    reopen: &LogReopenTrigger,
     control: &Arc<SharedLogState>,
 ) -> Result<(Logger, slog_async::AsyncGuard), TelemetryError> {
     let plain = config.file.is_some();
@@ -178,7 +162,7 @@ fn build_logger(
         Some(path) => {
             let failed = |source| TelemetryError::File { path: path.clone(), source };
             let file = open_file(path).map_err(failed)?;
-            Box::new(LogFile { path: path.clone(), file, reopen_trigger: reopen.clone() })
+            Box::new(LogFile { path: path.clone(), file, has_reopening_failed: false })
         }
     };
     let format = match (config.format, plain) {
@@ -290,11 +274,8 @@ impl Drain for Writer {
 mod tests {
     use super::*;
 
-    fn open(
-        config: &Log,
-        reopen: &LogReopenTrigger,
-    ) -> Result<(Logger, slog_async::AsyncGuard), TelemetryError> {
-        super::build_logger(config, false, reopen, &SharedLogState::new("n7", config.level))
+    fn open(config: &Log) -> Result<(Logger, slog_async::AsyncGuard), TelemetryError> {
+        super::build_logger(config, false, &SharedLogState::new("n7", config.level))
     }
 
     #[test]
@@ -307,8 +288,7 @@ mod tests {
             otlp: None,
         };
         let control = SharedLogState::new("n1", config.level);
-        let (log, guard) =
-            super::build_logger(&config, false, &LogReopenTrigger::default(), &control).unwrap();
+        let (log, guard) = super::build_logger(&config, false, &control).unwrap();
         let mut sent = 0;
         while control.suppressed_line_count() < 50 {
             slog::warn!(log, "flood");
@@ -327,7 +307,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("log");
         let config = Log { level, format, file: Some(path.clone()), otlp: None };
-        let (log, guard) = open(&config, &LogReopenTrigger::default()).unwrap();
+        let (log, guard) = open(&config).unwrap();
         slog::info!(log, "node starts"; "node" => "n1");
         slog::debug!(log, "a detail");
         drop(log);
@@ -356,19 +336,17 @@ mod tests {
     }
 
     #[test]
-    fn a_log_file_that_was_renamed_is_opened_again_when_asked() {
+    fn a_log_file_that_was_renamed_is_opened_again() {
         for format in [LogFormat::Text, LogFormat::Json] {
             let dir = tempfile::tempdir().unwrap();
             let (path, old) = (dir.path().join("log"), dir.path().join("log.1"));
             let config = Log { level: Level::Info, format, file: Some(path.clone()), otlp: None };
-            let reopen = LogReopenTrigger::default();
-            let (log, guard) = open(&config, &reopen).unwrap();
+            let (log, guard) = open(&config).unwrap();
             slog::info!(log, "first");
             while !std::fs::read_to_string(&path).unwrap().contains("first") {
                 std::thread::yield_now();
             }
             std::fs::rename(&path, &old).unwrap();
-            reopen.request_reopen();
             slog::info!(log, "second");
             drop((log, guard));
             let text = |path| std::fs::read_to_string(path).unwrap();
@@ -381,7 +359,7 @@ mod tests {
     fn a_log_file_that_cannot_be_opened_is_named() {
         let file = Some("/no/such/place".into());
         let config = Log { level: Level::Info, format: LogFormat::Text, file, otlp: None };
-        let error = open(&config, &LogReopenTrigger::default()).err().unwrap();
+        let error = open(&config).err().unwrap();
         assert!(error.to_string().contains("/no/such/place"), "{error}");
     }
 }
