@@ -87,7 +87,7 @@ enum Verb {
     /// Switch this host's proxies to the installed program and the current configuration; clients stay connected
     #[command(
         after_help = "Exit status: 0 all proxies are reloaded; 1 a proxy continues unchanged (the reason is printed), \
-            or is no longer ready.\nExample: packmaster proxy reload"
+            runs another program than this command, or is no longer ready.\nExample: packmaster proxy reload"
     )]
     Reload {
         /// Only the proxy that listens here

@@ -258,6 +258,8 @@ impl EnrolmentDirectory {
     pub fn exec(&self, command: &str, more: &[String]) -> EnrolmentError {
         let program = std::env::current_exe().unwrap_or_else(|_| "packmaster".into());
         let mut run = Command::new(&program);
+        // A reload starts the program by this name, which may lead through a link that a deployment switches.
+        run.arg0(std::env::args_os().next().unwrap_or_else(|| program.clone().into()));
         run.args([command, "--config"]).arg(self.configuration()).args(more);
         run.env_remove(super::token::VARIABLE);
         crate::report::end_before_exec();

@@ -49,6 +49,8 @@ const PRINT_NOT_READY_AT_POLL: u64 = 25;
 pub struct ProxyStatusReport {
     pub pid: u32,
     pub version: String,
+    /// The file that the process runs.
+    pub program: Option<String>,
     pub listeners: Vec<String>,
     pub certificate_days_left: Option<i64>,
     /// A Unix socket that new clients cannot reach, and why.
@@ -96,6 +98,7 @@ impl ProxyStatusServer {
             lost_socket,
             pid: std::process::id(),
             version: env!("CARGO_PKG_VERSION").into(),
+            program: std::env::current_exe().ok().map(|path| path.to_string_lossy().into_owned()),
             listeners: self.listener_names.clone(),
             certificate_days_left: self.dialer.tls_credentials().map(|keys| keys.days_left()),
             status,

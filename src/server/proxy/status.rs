@@ -1,5 +1,6 @@
 //! `packmaster proxy status`, `reload` and `accept-rollback`.
 
+use std::fs;
 use std::io::{self, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::process::ExitCode;
@@ -15,8 +16,9 @@ use packmaster_core::proxy::{CacheStatus, NodeStatus};
 use super::monitor::{ACCEPT_ROLLBACK_BYTE, ProxyStatusReport, RELOAD_REQUEST_BYTE};
 use super::search::{ANSWER_BYTES_MAX, find_local_proxies, report_of_pid};
 use crate::config::{OutputFormat, host_and_port};
-use crate::errln;
+use crate::system::is_same_file;
 use crate::terminal::EscapingWriter;
+use crate::{errln, procfs};
 
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a reloaded proxy gets to become ready if it was not before.
@@ -71,6 +73,10 @@ pub fn reload(address: Option<&str>) -> Result<bool, String> {
             continue;
         }
         match reload_proxy_and_wait(pid, status.ready, stream) {
+            Ok(report) if let Some(other) = other_program_of(&report) => errors.push(format!(
+                "process {pid} has read its configuration, but runs {other}, and not this program. If it is a service, \
+                 run `packmaster service`. Otherwise restart it with the program that you want"
+            )),
             Ok(ProxyStatusReport { version, status, .. }) => {
                 let unready = ". It is still not ready: see `packmaster proxy status`";
                 let note = if status.ready { "" } else { unready };
@@ -82,6 +88,18 @@ pub fn reload(address: Option<&str>) -> Result<bool, String> {
         }
     }
     outcome("reload", has_changed, &errors)
+}
+
+/// What the proxy runs, unless that has the same bytes as this program. It has started the path of its command line.
+fn other_program_of(report: &ProxyStatusReport) -> Option<String> {
+    let own = procfs::own_program();
+    let has_same_bytes =
+        |path| fs::read(path).is_ok_and(|theirs| fs::read(own).is_ok_and(|own| own == theirs));
+    match &report.program {
+        Some(path) if is_same_file(path.as_ref(), own) || has_same_bytes(path) => None,
+        Some(path) => Some(printable(path)),
+        None => Some(format!("version {}", printable(&report.version))),
+    }
 }
 
 fn reload_proxy_and_wait(
