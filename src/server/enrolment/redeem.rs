@@ -142,22 +142,24 @@ fn request_certificate(token: &Token, redeem: Redeem) -> Result<(Reply, IpAddr)>
         }
         match answer.map_err(EnrolmentError::from) {
             Err(EnrolmentError::NotNow(why)) if began.elapsed() >= UNREACHABLE_TIMEOUT => {
-                return Err(EnrolmentError::NotNow(format!(
-                    "cannot reach {} ({why}). Check that the node is running and that no firewall blocks this port, \
-                     and repeat the command",
-                    token.issuer
-                )));
+                let why = describe_unreachable(&token.issuer, &why);
+                return Err(EnrolmentError::NotNow(format!("cannot reach {why}")));
             }
             Err(EnrolmentError::NotNow(why)) if !has_printed => {
                 has_printed = true;
-                errln!(
-                    "waiting for {} ({why}). Check that the node is running, and that no firewall blocks this port",
-                    token.issuer
-                )
+                errln!("waiting for {}", describe_unreachable(&token.issuer, &why))
             }
             Err(EnrolmentError::NotNow(_)) => std::thread::sleep(RETRY_PAUSE),
             answer => return answer,
         }
     }
     refuse("this token has no address")
+}
+
+/// `why` has the address. A node with several networks may have chosen one that this host is not in.
+fn describe_unreachable(issuer: &str, why: &str) -> String {
+    format!(
+        "{issuer} ({why}). Check that the node is running, and that no firewall blocks this port. If this host reaches \
+         {issuer} only at another address, get a new token there: packmaster invite --advertise ADDRESS"
+    )
 }
