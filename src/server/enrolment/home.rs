@@ -256,10 +256,8 @@ impl EnrolmentDirectory {
 
     /// Replaces this process by `packmaster COMMAND --config`, so that no token stays among its arguments.
     pub fn exec(&self, command: &str, more: &[String]) -> EnrolmentError {
-        let program = std::env::current_exe().unwrap_or_else(|_| "packmaster".into());
+        let program = own_program_as_named();
         let mut run = Command::new(&program);
-        // A reload starts the program by this name, which may lead through a link that a deployment switches.
-        run.arg0(std::env::args_os().next().unwrap_or_else(|| program.clone().into()));
         run.args([command, "--config"]).arg(self.configuration()).args(more);
         run.env_remove(super::token::VARIABLE);
         crate::report::end_before_exec();
@@ -269,6 +267,16 @@ impl EnrolmentDirectory {
     pub(crate) fn write_configuration(&self, text: &str) -> Result<()> {
         replace_file(&self.configuration(), &format!("{CONFIG_HEADER_COMMENT}{text}"), 0o600)
     }
+}
+
+/// The absolute path of this program with its links, which a deployment may switch before a reload.
+fn own_program_as_named() -> PathBuf {
+    let name = PathBuf::from(std::env::args_os().next().unwrap_or_default());
+    let search_path = std::env::var_os("PATH").filter(|_| name.components().count() == 1);
+    let in_path = search_path.iter().flat_map(std::env::split_paths).map(|dir| dir.join(&name));
+    let mut candidates = in_path.chain([name.clone()]).flat_map(std::path::absolute);
+    let named = candidates.find(|path| is_same_file(path, crate::procfs::own_program()));
+    named.or_else(|| std::env::current_exe().ok()).unwrap_or_else(|| "packmaster".into())
 }
 
 /// Whether this user lacks the permission to read the file or directory, or to look for it.
