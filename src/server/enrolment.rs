@@ -27,6 +27,7 @@ pub mod ledger;
 pub mod markers;
 pub mod mount_mark;
 pub(crate) mod names;
+pub mod options;
 pub mod original;
 pub mod privacy;
 pub mod records;

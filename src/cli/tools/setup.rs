@@ -5,10 +5,13 @@
 mod addresses;
 mod imported;
 pub mod join;
+mod joined;
 pub mod leave;
 mod leftovers;
 mod ports;
+mod remembered;
 mod restore;
+mod saved_config;
 pub mod serve;
 pub mod service;
 mod stock_server;

@@ -38,9 +38,9 @@ pub struct SingleNodeArgs {
     /// Directory for the node's files [default: FILE with its suffix replaced by .packmaster]
     #[arg(long, value_name = "DIR")]
     pub data: Option<PathBuf>,
-    /// Host to listen on; ::1 and :: are IPv6, and '' is 0.0.0.0
-    #[arg(long, default_value = DEFAULT_HOST, value_parser = parse_listen_host)]
-    pub host: String,
+    /// Host to listen on; ::1 and :: are IPv6, and '' is 0.0.0.0 [default: 127.0.0.1]
+    #[arg(long, value_parser = parse_listen_host)]
+    pub host: Option<String>,
     /// Port to listen on [default: 2972]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
     pub port: Option<u16>,
@@ -75,6 +75,10 @@ pub struct SingleNodeArgs {
 }
 
 impl SingleNodeArgs {
+    pub fn host(&self) -> &str {
+        self.host.as_deref().unwrap_or(DEFAULT_HOST)
+    }
+
     pub fn port(&self) -> u16 {
         self.port.unwrap_or(DEFAULT_PORT)
     }
@@ -113,7 +117,7 @@ pub fn build_raw_config(options: &SingleNodeArgs) -> Result<RawConfig, ConfigErr
         port.map(|port| format!("{DEFAULT_HOST}:{port}"))
     };
     let durus = if options.address.is_empty() {
-        vec![format_tcp_address(&options.host, options.port())]
+        vec![format_tcp_address(options.host(), options.port())]
     } else {
         options.address.iter().map(|given| socket_address(given)).collect::<Result<_, _>>()?
     };
@@ -192,7 +196,7 @@ pub fn socket_address(given: &str) -> Result<String, ConfigError> {
     Ok(absolute("address", Path::new(given))?.to_string_lossy().into_owned())
 }
 
-fn format_tcp_address(host: &str, port: u16) -> String {
+pub fn format_tcp_address(host: &str, port: u16) -> String {
     let bare = format!("{host}:{port}");
     match host_and_port(&bare) {
         None if host.contains(':') && !host.starts_with('[') => format!("[{host}]:{port}"),

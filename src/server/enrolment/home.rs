@@ -20,6 +20,7 @@ use packmaster_core::storage::{reserve, whole};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::options::GivenOptions;
 use super::original::ImportedFileStamp;
 use super::records::{self, Records};
 use super::{EnrolmentError, Result, refuse};
@@ -63,8 +64,8 @@ pub struct EnrolmentMetadata {
     pub linked_file: Option<PathBuf>,
     /// The path of `original` is known to have had no database since the import.
     pub is_file_retired: bool,
-    /// No option has named the port for clients, so `serve` keeps it without `--port`.
-    pub has_chosen_port: bool,
+    /// The last value that each option of `serve` and `join` has had.
+    pub options: GivenOptions,
     /// The database was private when this host joined it, or when this node later had only Unix sockets.
     pub has_joined_private: bool,
     /// An option of `join` has named the address for clients.

@@ -38,6 +38,12 @@ pub fn is_invitees_directory(home: &EnrolmentDirectory, token: &Token) -> bool {
         && check_directory_fits_token(home, token).is_ok()
 }
 
+/// Whether this directory belongs to the cluster that has made the token.
+pub fn is_of_cluster(home: &EnrolmentDirectory, token: &Token) -> bool {
+    home.identity().is_ok_and(|own| own.cluster == token.cluster)
+        && is_same_cluster(home, token).unwrap_or(false)
+}
+
 /// Redeems a token with a new key, since an existing key may be revoked. The old key stays until that has succeeded.
 pub fn redeem(home: &EnrolmentDirectory, token: &Token) -> Result<()> {
     redeem_for_address(home, token, String::new())

@@ -11,6 +11,7 @@ use crate::disk::durable;
 use crate::enrolment::address::{LOOPBACK, PROXY_PORTS, first_free_port, format_host_port};
 use crate::enrolment::home::EnrolmentDirectory;
 use crate::enrolment::kind::DirectoryKind;
+use crate::enrolment::options::ClientOptions;
 use crate::enrolment::redeem::{has_redeemed, redeem};
 use crate::enrolment::token::role_name;
 use crate::enrolment::{EnrolmentError, copy, privacy, refuse};
@@ -34,8 +35,12 @@ pub fn join(
     let usual = PathBuf::from(format!("{}-{}.proxy", token.cluster, token.name));
     let home = EnrolmentDirectory::new(data.unwrap_or(&usual))?;
     check_may_start(&home)?;
-    set_up(&home, Some(token), listen, None)?;
-    if !listen.is_empty() {
+    let addresses = listen.iter().flat_map(|list| split_list(list)).collect();
+    let clients = ClientOptions { addresses, ..ClientOptions::default() }.if_any();
+    let is_repeated = home.configuration().exists() && home.metadata()?.options.clients == clients;
+    set_up(&home, Some(token), if is_repeated { &[] } else { listen }, None)?;
+    if clients.is_some() {
+        home.change_note(|note| note.options.clients = clients)?;
         privacy::record_asked_address(&home)?;
     }
     outln!(
@@ -71,10 +76,9 @@ pub fn set_up(
     let socket = (is_new_and_private && listen.is_empty()).then(|| privacy::private_socket(home));
     let socket = socket.transpose()?;
     listen.extend(socket.clone());
-    if let Some(token) = token.filter(|token| !has_redeemed(home, token)) {
-        redeem(home, token)?;
-    }
-    write_configuration(home, listen, http)?;
+    let new_token = token.filter(|token| !has_redeemed(home, token));
+    new_token.map(|token| redeem(home, token)).transpose()?;
+    write_configuration(home, listen, http, new_token.is_some())?;
     let config = RawProxy::load(Some(&home.configuration()), &[])?.check()?;
     let addresses = Vec::from_iter(config.durus.iter().map(ToString::to_string)).join(" and ");
     outln!("This is {}. Clients connect to {addresses}.", home.title());
@@ -82,11 +86,12 @@ pub fn set_up(
     Ok(())
 }
 
-/// Writes the proxy's configuration, keeping any keys that the user has added.
+/// Writes the proxy's configuration if it changes, keeping any keys that the user has added.
 fn write_configuration(
     home: &EnrolmentDirectory,
     listen: Vec<String>,
     http: Option<&str>,
+    is_newly_invited: bool,
 ) -> Result<(), EnrolmentError> {
     let path = home.configuration();
     let text = if path.exists() { file::read(&path)? } else { String::new() };
@@ -115,9 +120,8 @@ fn write_configuration(
             ports.insert("durus".into(), usual(first_free_port(candidates, usual)).into());
         }
     }
-    let has_changes = table != saved || !saved.contains_key("nodes");
-    table.insert("nodes".into(), note.nodes.into());
-    // On a full disk, the proxy starts with the members that it has saved.
-    let written = home.write_configuration(&table.to_string());
-    if has_changes { written } else { Ok(()) }
+    if is_newly_invited || !saved.contains_key("nodes") {
+        table.insert("nodes".into(), note.nodes.into());
+    }
+    if table == saved { Ok(()) } else { home.write_configuration(&table.to_string()) }
 }

@@ -76,6 +76,10 @@ impl Entry {
         matches!(self.role, None | Some(Role::Node))
     }
 
+    pub fn is_of_this_host(&self) -> bool {
+        self.distance != Distance::Foreign
+    }
+
     pub fn is_current(&self) -> bool {
         self.state != State::Ended
     }

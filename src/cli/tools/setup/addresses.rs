@@ -5,12 +5,13 @@ use std::net::IpAddr;
 use anyhow::{Context, Result, ensure};
 use packmaster_server::config::{RawConfig, host_and_port};
 use packmaster_server::enrolment::address::{format_host_port, listen_address_for};
+use packmaster_server::enrolment::options::GivenOptions;
 
 /// The addresses on the command line. If an option is not given, the node keeps its current address.
 pub(super) struct AddressOptions<'a> {
-    pub advertised_host: Option<&'a str>,
-    pub peer_address: Option<&'a str>,
-    pub http_address: Option<&'a str>,
+    advertised_host: Option<&'a str>,
+    peer_address: Option<&'a str>,
+    http_address: Option<&'a str>,
 }
 
 fn split<'a>(option: &str, address: &'a str) -> Result<(&'a str, u16)> {
@@ -22,7 +23,15 @@ fn is_ip(host: &str, test: fn(&IpAddr) -> bool) -> bool {
     host.parse().is_ok_and(|ip| test(&ip))
 }
 
-impl AddressOptions<'_> {
+impl<'a> AddressOptions<'a> {
+    pub fn of(options: &'a GivenOptions) -> AddressOptions<'a> {
+        AddressOptions {
+            advertised_host: options.advertise.as_deref(),
+            peer_address: options.peer.as_deref(),
+            http_address: options.http.as_deref(),
+        }
+    }
+
     /// Validates the options. Call this before anything is created.
     pub fn validate(&self) -> Result<()> {
         self.http_address.map(|http| split("--http", http)).transpose()?;

@@ -14,6 +14,7 @@ use packmaster_server::enrolment::address::{
 };
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::enrolment::kind::Standing;
+use packmaster_server::enrolment::options::{ClientOptions, GivenOptions};
 use packmaster_server::enrolment::privacy;
 use packmaster_server::enrolment::redeem::{
     has_redeemed, is_invitees_directory, redeem, redeem_for_address,
@@ -25,12 +26,14 @@ use packmaster_server::security::Role as Certified;
 use packmaster_server::{errln, outln, proxy};
 
 use super::addresses::AddressOptions;
+use super::remembered::{Options, note_edit};
 use super::{
     check_addresses, check_service_conflicts, claim_to_start, directories_to_be_created, has_data,
-    imported, ports, quoted_path, refuse_unusable_directory, remove_unused_new_dirs,
+    imported, joined, ports, quoted_path, refuse_unusable_directory, remove_unused_new_dirs,
     run_and_report, service, write_node_config,
 };
 use crate::client::host::{self, Purpose};
+use crate::client::process;
 use crate::client::units::SystemdUnit;
 
 #[derive(Debug, clap::Args)]
@@ -38,6 +41,8 @@ use crate::client::units::SystemdUnit;
 The token says whether this host becomes a node, a proxy or an administrator's host. A node gets a certificate, \
 fetches the database, and runs until Ctrl-C, or as a service. The same command continues after an interruption, and \
 starts the node again later. Repeat it with another address to move the node.
+A host that has joined stays that member or proxy, also with a new token. For a second one, add --data or an unused \
+--port.
 Examples: packmaster join TOKEN --service
           packmaster join --advertise 10.0.0.7 --service
           ssh db1 packmaster invite | packmaster join -")]
@@ -83,15 +88,14 @@ pub struct Args {
 }
 
 impl Args {
-    fn names_client_address(&self) -> bool {
-        self.host.is_some() || self.port.is_some() || !self.listen.is_empty()
-    }
-
-    fn address_options(&self) -> AddressOptions<'_> {
-        AddressOptions {
-            advertised_host: self.advertise.as_deref(),
-            peer_address: self.peer.as_deref(),
-            http_address: self.http.as_deref(),
+    fn given_options(&self) -> GivenOptions {
+        let addresses = self.listen.iter().flat_map(|list| split_list(list)).collect();
+        GivenOptions {
+            clients: ClientOptions { host: self.host.clone(), port: self.port, addresses }.if_any(),
+            advertise: self.advertise.clone(),
+            peer: self.peer.clone(),
+            http: self.http.clone(),
+            ..GivenOptions::default()
         }
     }
 }
@@ -102,7 +106,7 @@ pub fn run(args: &Args) -> ExitCode {
 
 /// Returns whether anything has changed, unless this process becomes the node or proxy.
 fn join_cluster(args: &Args) -> Result<bool> {
-    args.address_options().validate()?;
+    AddressOptions::of(&args.given_options()).validate()?;
     let given = args.token_file.as_ref().or(args.token.as_ref()).filter(|given| !given.is_empty());
     let token = given.map(|given| token::read(given)).transpose()?;
     let is_administrator =
@@ -118,6 +122,14 @@ fn join_cluster(args: &Args) -> Result<bool> {
         Some(token) => directory_for_token(token, args)?,
         None => directory_without_token(args.data.as_deref())?,
     };
+    let is_set_up = token.as_ref().is_some_and(|token| joined::needs_no_token(&home, token));
+    let token = token.filter(|_| !is_set_up);
+    let options = Options::for_directory(&home, args.given_options())?;
+    if is_set_up && !args.service && !options.has_new() && process::find_pid_using(&home).is_some()
+    {
+        outln!("{} runs already, in {}.", home.title(), home.path().display());
+        return Ok(false);
+    }
     if args.service && args.data.is_none() {
         service::refuse_temporary_place(&home)?;
     }
@@ -125,8 +137,10 @@ fn join_cluster(args: &Args) -> Result<bool> {
     let created = directories_to_be_created(&home);
     let started = match &token {
         Some(token) if is_administrator => fetch_admin_certificate(&home, token),
-        _ if role == Some(Certified::Proxy) => set_up_and_start_proxy(&home, token.as_ref(), args),
-        _ => set_up_and_start_node(&home, token.as_ref(), args),
+        _ if role == Some(Certified::Proxy) => {
+            set_up_and_start_proxy(&home, token.as_ref(), args, &options)
+        }
+        _ => set_up_and_start_node(&home, token.as_ref(), args, &options),
     };
     started.inspect_err(|_| remove_unused_new_dirs(&created))
 }
@@ -140,7 +154,7 @@ fn directory_without_token(given: Option<&Path>) -> Result<EnrolmentDirectory> {
     })
 }
 
-/// Chooses the directory: the given one, or one that this member or proxy already has on this host, or a new one.
+/// Chooses the directory: the given one, that of the invited name, that with which this host has joined, or a new one.
 fn directory_for_token(token: &Token, args: &Args) -> Result<EnrolmentDirectory> {
     let role = certified_role(token.role());
     let suffix = match role {
@@ -153,14 +167,17 @@ fn directory_for_token(token: &Token, args: &Args) -> Result<EnrolmentDirectory>
         return Ok(EnrolmentDirectory::new(args.data.as_ref().unwrap_or(&usual))?);
     }
     let is_of_token = |home: &EnrolmentDirectory| is_invitees_directory(home, token);
-    let mut known = host::inventory(&[])
-        .into_iter()
-        .filter(|entry| entry.standing != Standing::Copy)
-        .filter_map(|entry| entry.home);
+    let mut all = host::inventory(&[]);
+    all.retain(|entry| entry.standing != Standing::Copy);
+    let mut known = all.iter().filter_map(|entry| entry.home.clone());
     let earlier = known.find(|home| is_of_token(home) && home.removal_notice().is_none());
     let name = own_unit_name(&token.cluster, &token.name);
     if let Some(earlier) = earlier.or_else(|| service::unmounted_directory(&name)) {
         return Ok(earlier);
+    }
+    let clients = args.given_options().clients.unwrap_or_default();
+    if let Some(joined) = joined::find_directory(all, token, &clients)? {
+        return Ok(joined);
     }
     let packaged = service::packaged_directory(role, &name, is_of_token).filter(|_| args.service);
     Ok(EnrolmentDirectory::new(&packaged.unwrap_or(usual))?)
@@ -170,12 +187,14 @@ fn set_up_and_start_proxy(
     home: &EnrolmentDirectory,
     token: Option<&Token>,
     args: &Args,
+    options: &Options,
 ) -> Result<bool> {
     ensure!(args.peer.is_none(), "a proxy has no peer port: leave out --peer");
-    let mut listen = args.listen.clone();
-    if args.host.is_some() || args.port.is_some() {
-        let host = args.host.as_deref().unwrap_or(LOOPBACK);
-        listen.push(format_host_port(host, args.port.unwrap_or(DURUS_PORT)));
+    let mut listen = options.new.clients.as_ref().map_or_default(|new| proxy_addresses(home, new));
+    if let Some(clients) = args.given_options().clients.filter(|_| listen.is_empty())
+        && proxy_addresses(home, &clients) != ports::client_addresses(home)
+    {
+        note_edit(home);
     }
     refuse_unusable_directory(home)?;
     let is_private = token.is_some_and(|token| token.is_private);
@@ -196,8 +215,9 @@ fn set_up_and_start_proxy(
         check_service_conflicts(home, false)?;
         super::settle(home)?;
     }
-    proxy::set_up(home, token, &listen, args.http.as_deref())?;
-    if args.names_client_address() {
+    proxy::set_up(home, token, &listen, options.new.http.as_deref())?;
+    options.remember(home)?;
+    if options.new.clients.is_some() {
         privacy::record_asked_address(home)?;
     }
     if args.service {
@@ -209,6 +229,17 @@ fn set_up_and_start_proxy(
     );
     let options = Vec::from_iter(args.overrides.iter().map(|given| format!("--set={given}")));
     Err(home.exec("proxy", &options).into())
+}
+
+/// A host or a port that is not given stays as it is.
+fn proxy_addresses(home: &EnrolmentDirectory, clients: &ClientOptions) -> Vec<String> {
+    if !clients.addresses.is_empty() {
+        return clients.addresses.clone();
+    }
+    let present = ports::client_addresses(home);
+    let (host, port) =
+        present.iter().find_map(|it| host_and_port(it)).unwrap_or((LOOPBACK, DURUS_PORT));
+    vec![format_host_port(clients.host.as_deref().unwrap_or(host), clients.port.unwrap_or(port))]
 }
 
 fn fetch_admin_certificate(home: &EnrolmentDirectory, token: &Token) -> Result<bool> {
@@ -227,13 +258,13 @@ fn set_up_and_start_node(
     home: &EnrolmentDirectory,
     token: Option<&Token>,
     args: &Args,
+    options: &Options,
 ) -> Result<bool> {
     ensure!(
         args.overrides.is_empty(),
         "--set is for a proxy: edit a node's packmaster.toml instead"
     );
-    let mut listen = Vec::from_iter(args.listen.iter().flat_map(|list| split_list(list)));
-    for address in &listen {
+    for address in options.new.clients.iter().flat_map(|clients| &clients.addresses) {
         address.parse::<DurusAddress>().map_err(|why| anyhow!("--listen: {why}"))?;
     }
     refuse_unusable_directory(home)?;
@@ -245,9 +276,8 @@ fn set_up_and_start_node(
         home.path().display()
     );
     let needs_socket =
-        is_new && !args.names_client_address() && token.is_some_and(|token| token.is_private);
+        is_new && options.new.clients.is_none() && token.is_some_and(|token| token.is_private);
     let socket = needs_socket.then(|| privacy::private_socket(home)).transpose()?;
-    listen.extend(socket.clone());
     let taken = if is_new && args.port.is_none() { ports::taken_beside(home)? } else { Vec::new() };
     let lock = claim_to_start(home, args.service)?;
     if let Some(original) = home.metadata()?.original
@@ -256,7 +286,7 @@ fn set_up_and_start_node(
         imported::refuse_stale_unserved_import(&original.path, home)?;
     }
     if let Some(token) = token.filter(|token| !has_redeemed(home, token)) {
-        let peer = if is_new { planned_peer_address(token, args, &taken) } else { None };
+        let peer = if is_new { planned_peer_address(token, &options.new, &taken) } else { None };
         redeem_for_address(home, token, peer.unwrap_or_default())?;
     }
     let raw = match token {
@@ -276,17 +306,22 @@ fn set_up_and_start_node(
          backup as guides/backup.md describes",
         home.path().display()
     );
-    let mut raw = with_listen_addresses(raw, args, &taken)?;
-    set_client_addresses(&mut raw, listen, home);
+    let raw = options.apply_to_node(home, |options| {
+        let mut raw = with_listen_addresses(raw.clone(), options, &taken)?;
+        let listed = options.clients.iter().flat_map(|clients| clients.addresses.clone());
+        set_client_addresses(&mut raw, listed.chain(socket.clone()).collect(), home);
+        Ok(raw)
+    })?;
     if is_new {
         ensure_peer_port_is_free(&raw)?;
     }
+    if is_new && args.data.is_none() && args.port.is_none() {
+        joined::refuse_second_member(home, &raw)?;
+    }
     check_addresses(home, &raw, args.service)?;
     write_node_config(home, raw)?;
-    if is_new {
-        warn_of_shared_host(home)?;
-    }
-    if args.names_client_address() {
+    options.remember(home)?;
+    if options.new.clients.is_some() {
         privacy::record_asked_address(home)?;
     }
     if args.advertise.is_some() {
@@ -303,11 +338,11 @@ fn set_up_and_start_node(
 }
 
 /// The address at which the members will reach a new node. None if a later check refuses the options anyway.
-fn planned_peer_address(token: &Token, args: &Args, taken: &[u16]) -> Option<String> {
+fn planned_peer_address(token: &Token, options: &GivenOptions, taken: &[u16]) -> Option<String> {
     let own_ip = token.addresses.iter().find_map(|inviter| address::own_ip_towards(inviter));
     let advertise = own_ip.map(|ip| ip.to_string());
     let raw = RawConfig { join: Some(Vec::new()), advertise, ..RawConfig::default() };
-    let raw = with_listen_addresses(raw, args, taken).ok()?;
+    let raw = with_listen_addresses(raw, options, taken).ok()?;
     ensure_peer_port_is_free(&raw).ok()?;
     advertised_address(raw.listen.peer.as_ref()?, raw.advertise.as_deref())
 }
@@ -322,34 +357,29 @@ fn ensure_peer_port_is_free(raw: &RawConfig) -> Result<()> {
     Ok(())
 }
 
-/// Warns if another member runs on this host. Several nodes on loopback are a trial, and need no warning.
-fn warn_of_shared_host(home: &EnrolmentDirectory) -> Result<()> {
-    let own = home.read_node()?.advertise.unwrap_or_default();
-    // After a reinstallation the cluster still lists this host's former node, but nothing has that node's port.
-    let runs_here = |peer: &String| {
-        host_and_port(peer).is_some_and(|(host, _)| host == own) && ports::is_in_use(peer)
-    };
-    if own != LOOPBACK && home.metadata()?.nodes.iter().any(runs_here) {
-        errln!(
-            "warning: the cluster already has a member at {own}. If this host fails, the cluster loses both members."
-        );
-    }
-    Ok(())
-}
-
 /// Chooses the addresses of a new node. Those of an existing one change only with an option.
-fn with_listen_addresses(mut raw: RawConfig, args: &Args, taken: &[u16]) -> Result<RawConfig> {
-    if raw.join.is_none() && (args.host.is_some() || args.port.is_some()) {
-        change_client_address_of_first_node(&mut raw, args);
+fn with_listen_addresses(
+    mut raw: RawConfig,
+    options: &GivenOptions,
+    taken: &[u16],
+) -> Result<RawConfig> {
+    let clients = options.clients.clone().unwrap_or_default();
+    let names_tcp_address = clients.host.is_some() || clients.port.is_some();
+    if raw.join.is_none() && names_tcp_address {
+        change_client_address_of_first_node(&mut raw, &clients);
     }
     let is_new = raw.join.is_some() && raw.listen.peer.is_none();
-    if raw.join.is_some() && (is_new || args.host.is_some() || args.port.is_some()) {
+    if raw.join.is_some() && (is_new || names_tcp_address) {
         let present = raw.listen.durus.as_ref().and_then(|all| host_and_port(all.0.first()?));
-        let advertise = args.advertise.clone().or(raw.advertise.clone());
+        let advertise = options.advertise.clone().or(raw.advertise.clone());
         let advertise =
             advertise.context("give the name or address of this host with --advertise")?;
-        let host =
-            args.host.as_deref().or(present.map(|(host, _)| host)).unwrap_or(LOOPBACK).to_owned();
+        let host = clients
+            .host
+            .as_deref()
+            .or(present.map(|(host, _)| host))
+            .unwrap_or(LOOPBACK)
+            .to_owned();
         let addresses = |port: u16| {
             [
                 format_host_port(&host, port),
@@ -360,7 +390,7 @@ fn with_listen_addresses(mut raw: RawConfig, args: &Args, taken: &[u16]) -> Resu
         let beside_socket =
             || host_and_port(raw.listen.peer.as_ref()?)?.1.checked_sub(PEER_PORT_OFFSET);
         let present_port = present.map(|(_, port)| port).or_else(beside_socket);
-        let port = args.port.or(present_port);
+        let port = clients.port.or(present_port);
         let port = port.unwrap_or_else(|| {
             address::first_free_port(
                 address::NODE_PORTS.filter(|port| !taken.contains(port)),
@@ -375,7 +405,7 @@ fn with_listen_addresses(mut raw: RawConfig, args: &Args, taken: &[u16]) -> Resu
         }
         raw.advertise = Some(advertise);
     }
-    args.address_options().apply_to_config(&mut raw)?;
+    AddressOptions::of(options).apply_to_config(&mut raw)?;
     Ok(raw)
 }
 
@@ -390,12 +420,13 @@ fn set_client_addresses(raw: &mut RawConfig, addresses: Vec<String>, home: &Enro
 }
 
 /// Applies `--host` and `--port` to a node that `serve` has created. Its other ports stay.
-fn change_client_address_of_first_node(raw: &mut RawConfig, args: &Args) {
+fn change_client_address_of_first_node(raw: &mut RawConfig, clients: &ClientOptions) {
     let Some(member) = raw.member.first_mut() else { return };
     let listener = raw.listen.durus.as_ref().and_then(|all| all.0.first());
     let present = host_and_port(listener.unwrap_or(&member.durus));
     let (host, port) = present.unwrap_or((LOOPBACK, DURUS_PORT));
-    let address = format_host_port(args.host.as_deref().unwrap_or(host), args.port.unwrap_or(port));
+    let address =
+        format_host_port(clients.host.as_deref().unwrap_or(host), clients.port.unwrap_or(port));
     if address != format_host_port(host, port) || present.is_none() {
         member.durus.clone_from(&address);
         raw.listen.durus = Some(OneOrMore(vec![address]));

@@ -11,14 +11,15 @@ use packmaster_core::datadir::rescue::known_state;
 use packmaster_core::parse;
 use packmaster_core::storage::task::CURRENT;
 use packmaster_server::config::single::{self, SingleNodeArgs};
-use packmaster_server::config::{Config, DURUS_PORT, OneOrMore, RawConfig, host_and_port};
+use packmaster_server::config::{Config, DURUS_PORT, RawConfig, RawUnix};
 use packmaster_server::disk::durable;
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::enrolment::database_mark::{DatabaseMark, has_data};
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::enrolment::kind::{DirectoryKind, End};
+use packmaster_server::enrolment::options::{ClientOptions, GivenOptions};
 use packmaster_server::enrolment::original::{self, ImportedFileStamp};
-use packmaster_server::enrolment::{address, issuer, privacy};
+use packmaster_server::enrolment::{address, issuer};
 use packmaster_server::net::bind::resolve_client_port;
 use packmaster_server::node::admin::archiver::TAKEOVER_MARKER_FILE;
 use packmaster_server::node::datadir::prepare::check_import;
@@ -29,7 +30,9 @@ use packmaster_server::runtime::systemd::own_unit_name;
 use packmaster_server::security::Role;
 
 use super::addresses::AddressOptions;
+use super::remembered::Options;
 use super::restore::{ServeRestoreArgs, UnfinishedRestore, refuse_if_unfinished};
+use super::saved_config::{self, choose_peer_and_http_ports};
 use super::{
     check_addresses, check_service_conflicts, claim_to_start, create_and_lock_directory,
     directories_to_be_created, imported, ports, quoted_path, refuse_unusable_directory,
@@ -37,9 +40,6 @@ use super::{
 };
 use crate::tools::shelf::{past, serve, verify};
 use crate::tools::split_dir_and_name;
-
-/// How many ports are tried in place of a default one that is taken.
-const FALLBACK_PORT_COUNT: u16 = 20;
 
 #[derive(Debug, clap::Args)]
 #[command(
@@ -53,8 +53,8 @@ const FALLBACK_PORT_COUNT: u16 = 20;
     after_help = "\
 The first start imports the file into a directory next to it. The file gets another name, and its path becomes a \
 dead link; `packmaster leave` writes a current one. The same command starts the node again, and Ctrl-C stops it. \
-Give --host, --port and the other addresses at each start; the remaining options are saved in packmaster.toml in \
-that directory.
+The options are saved in packmaster.toml in that directory. Leaving one out, or repeating its value, changes nothing \
+there.
 If the file does not exist, the database starts empty. No database is created if a marker file or a member of a \
 cluster shows that a node has been here.
 Without --port, a new database avoids the ports of the directories beside it and of services, and keeps its port.
@@ -141,18 +141,30 @@ fn service_directory(single: &SingleNodeArgs, file: &Path) -> Option<PathBuf> {
     Some(unmounted.map_or(packaged, |home| home.path().to_owned()))
 }
 
-impl Args {
-    fn address_options(&self) -> AddressOptions<'_> {
-        AddressOptions {
-            advertised_host: self.advertise.as_deref(),
-            peer_address: self.single.peer.as_deref(),
-            http_address: self.single.http.as_deref(),
-        }
-    }
+fn given_options(args: &Args) -> Result<GivenOptions> {
+    let RawConfig { listen, log, limits, .. } = single::build_raw_config(&args.single)?;
+    let SingleNodeArgs { host, port, address, peer, http, .. } = &args.single;
+    let RawUnix { owner, group, umask } = listen.unix.unwrap_or_default();
+    let addresses = address.iter().map(|given| single::socket_address(given));
+    let addresses = addresses.collect::<Result<_, _>>()?;
+    Ok(GivenOptions {
+        clients: ClientOptions { host: host.clone(), port: *port, addresses }.if_any(),
+        advertise: args.advertise.clone(),
+        peer: peer.clone(),
+        http: http.clone(),
+        owner,
+        group,
+        umask,
+        log_file: log.file,
+        log_level: log.level,
+        allow_quit: limits.allow_quit,
+        gcbytes: args.gcbytes,
+    })
 }
 
 fn set_up_and_start_node(mut args: Args, file: &Path) -> Result<bool> {
-    args.address_options().validate()?;
+    let given = given_options(&args)?;
+    AddressOptions::of(&given).validate()?;
     if args.service {
         service::check_systemd_is_usable()?;
     }
@@ -180,26 +192,26 @@ fn set_up_and_start_node(mut args: Args, file: &Path) -> Result<bool> {
     if creates {
         check_may_create_database(&args, file, &home)?;
     }
-    if !args.has_port_option {
-        if args.single.host == address::LOOPBACK {
-            saved.iter().try_for_each(|saved| refuse_to_open_private_database(saved, &home))?;
-        }
-        args.single.port = port_without_option(&home, creates && saved.is_none())?;
+    let options = Options::for_directory(&home, given)?;
+    if !args.has_port_option && creates && saved.is_none() {
+        args.single.port = port_without_option(&home)?;
     }
     let is_restore = args.restore.archive_location().is_some();
     if is_restore {
-        try_addresses(&args, &home)?;
+        try_addresses(&args, &options, &home)?;
     }
     // A node that still has the certificate of a member can check the others itself.
     if creates && (saved.is_none() || home.metadata()?.is_private) {
-        let mut chosen = config_of_options(&args)?;
-        choose_peer_and_http_ports(&args.single, &mut chosen, &home, false);
+        let chosen = match saved {
+            Some(_) => saved_config::apply(&home, &options.new, &options.latest, false)?,
+            None => with_chosen_ports(&args, &options)?,
+        };
         imported::listen_for_old_members(&chosen.member[0].peer, &home)?;
     }
     let unfinished = is_restore.then(|| UnfinishedRestore::begin(real_file, &home)).transpose()?;
     let settings = args.restore.restore_into_file(real_file)?;
     let created = directories_to_be_created(&home);
-    let imports = write_config_and_certs(&args, real_file, &home, &settings)
+    let imports = write_config_and_certs(&args, &options, real_file, &home, &settings)
         .inspect_err(|_| remove_unused_new_dirs(&created))?;
     drop(unfinished);
     if !args.service {
@@ -218,25 +230,14 @@ fn config_of_options(args: &Args) -> Result<RawConfig> {
     Ok(given)
 }
 
-/// Refuses to give the default port to a node that has had only Unix sockets.
-fn refuse_to_open_private_database(saved: &RawConfig, home: &EnrolmentDirectory) -> Result<()> {
-    let addresses = saved.clone().check().map_or_default(|config| config.listen.durus);
-    match addresses.first().filter(|_| privacy::has_no_open_port(&addresses, &[])) {
-        None => Ok(()),
-        Some(socket) => bail!(
-            "this database is served only at the socket {socket}, and this command would open it to every user of the \
-             host. To start it as before: packmaster join --data {}. To open it, add --port {DURUS_PORT}",
-            quoted_path(home.path())
-        ),
-    }
+fn with_chosen_ports(args: &Args, options: &Options) -> Result<RawConfig> {
+    let mut raw = config_of_options(args)?;
+    choose_peer_and_http_ports(&mut raw.member[0], &options.latest, None);
+    Ok(raw)
 }
 
 /// None for the default port. A port in use that no other database has is an error, since the stock server may run.
-fn port_without_option(home: &EnrolmentDirectory, is_new: bool) -> Result<Option<u16>> {
-    if !is_new {
-        let has_chosen_port = home.metadata()?.has_chosen_port;
-        return Ok(ports::client_ports(home).first().copied().filter(|_| has_chosen_port));
-    }
+fn port_without_option(home: &EnrolmentDirectory) -> Result<Option<u16>> {
     let taken = ports::taken_beside(home)?;
     if !taken.contains(&DURUS_PORT) {
         return Ok(None);
@@ -253,11 +254,10 @@ fn port_without_option(home: &EnrolmentDirectory, is_new: bool) -> Result<Option
 }
 
 /// Finds the mistakes in the addresses before a restore, which can take hours.
-fn try_addresses(args: &Args, home: &EnrolmentDirectory) -> Result<()> {
-    let mut given = config_of_options(args)?;
-    choose_peer_and_http_ports(&args.single, &mut given, home, false);
+fn try_addresses(args: &Args, options: &Options, home: &EnrolmentDirectory) -> Result<()> {
+    let mut given = with_chosen_ports(args, options)?;
     if args.advertise.is_some() {
-        args.address_options().apply_to_config(&mut given)?;
+        AddressOptions::of(&options.new).apply_to_config(&mut given)?;
     }
     let created = directories_to_be_created(home);
     // The service of a new node has no port open yet, but it makes the directory of its Unix socket itself.
@@ -313,22 +313,27 @@ fn check_may_create_database(args: &Args, file: &Path, home: &EnrolmentDirectory
 /// start creates the database.
 fn write_config_and_certs(
     args: &Args,
+    options: &Options,
     file: &Path,
     home: &EnrolmentDirectory,
     settings: &[(String, String)],
 ) -> Result<bool> {
     let lock = claim_to_start(home, args.service)?;
-    let mut given = config_of_options(args)?;
+    let import = config_of_options(args)?.import;
     let is_new = !has_data(home.path());
     let is_first = !home.configuration().exists();
     if !is_new && !is_first {
         imported::refuse_stale_unserved_import(file, home)?;
     }
-    choose_peer_and_http_ports(&args.single, &mut given, home, lock.is_none());
-    let import = given.import.clone();
-    let mut raw = if is_first { given } else { merge_with_saved_config(home, given, file)? };
-    if args.advertise.is_some() || !(is_first || home.metadata()?.is_private) {
-        args.address_options().apply_to_config(&mut raw)?;
+    let mut raw = if is_first {
+        with_chosen_ports(args, options)?
+    } else {
+        refuse_other_file(home, file)?;
+        let apply = |new: &_| saved_config::apply(home, new, &options.latest, lock.is_none());
+        options.apply_to_node(home, apply)?
+    };
+    if is_first && args.advertise.is_some() {
+        AddressOptions::of(&options.new).apply_to_config(&mut raw)?;
     }
     check_addresses(home, &raw, args.service)?;
     if is_first {
@@ -354,8 +359,8 @@ fn write_config_and_certs(
             _ => (note.original, note.is_file_retired) = (Some(present), false),
         }
         note.linked_file = args.single.file.as_deref().and_then(original::path_through_link);
-        note.has_chosen_port |= !args.has_port_option && args.single.port.is_some();
-        note.pack_bytes = args.gcbytes;
+        note.pack_bytes =
+            if imports { options.latest.gcbytes } else { options.new.gcbytes.or(note.pack_bytes) };
         note.is_private &= args.advertise.is_none();
         note.settings.extend(settings.iter().cloned());
     })?;
@@ -368,6 +373,7 @@ fn write_config_and_certs(
         mark.remove(|_| true);
     }
     write_node_config(home, raw)?;
+    options.remember(home)?;
     let (data, file) = (home.path().display(), file.display());
     match (imports, has_file) {
         (true, true) => outln!(
@@ -381,38 +387,6 @@ fn write_config_and_certs(
         (false, _) => outln!("Serving the data in {data}."),
     }
     Ok(imports)
-}
-
-/// Chooses free ports for `ctl` and the status pages, since another server on this host may have the default ones. A
-/// node keeps the ports that it has chosen, so that a script does not reach the other database after a restart.
-fn choose_peer_and_http_ports(
-    single: &SingleNodeArgs,
-    given: &mut RawConfig,
-    home: &EnrolmentDirectory,
-    is_running: bool,
-) {
-    let Some(member) = given.member.first_mut() else { return };
-    let before = home.read_node().ok().and_then(|raw| raw.member.into_iter().next());
-    let before = before.filter(|before| before.durus == member.durus).unwrap_or_default();
-    for (option, wanted, before) in [
-        (&single.peer, &mut member.peer, &before.peer),
-        (&single.http, &mut member.http, &before.http),
-    ] {
-        if option.is_some() {
-            continue;
-        }
-        let Some((_, first)) = host_and_port(wanted) else { continue };
-        let all = (first..first.saturating_add(FALLBACK_PORT_COUNT))
-            .map(|port| address::format_host_port(address::LOOPBACK, port));
-        let mut all = Vec::from_iter(all);
-        all.sort_by_key(|address| address != before);
-        let is_free = |address: &String| {
-            (is_running && address == before) || std::net::TcpListener::bind(address).is_ok()
-        };
-        if let Some(free) = all.into_iter().find(is_free) {
-            *wanted = free;
-        }
-    }
 }
 
 /// Refuses a file of another format by its first bytes, before a directory is created for it.
@@ -439,21 +413,14 @@ fn create_ca_and_certificate(home: &EnrolmentDirectory, raw: &RawConfig) -> Resu
     Ok(home.change_note(|note| note.is_private = true)?)
 }
 
-/// Applies the options to the existing configuration. Once other nodes know the peer address, only `AddressOptions`
-/// changes that address.
-fn merge_with_saved_config(
-    home: &EnrolmentDirectory,
-    given: RawConfig,
-    file: &Path,
-) -> Result<RawConfig> {
-    let mut raw = home.read_node()?;
+fn refuse_other_file(home: &EnrolmentDirectory, file: &Path) -> Result<()> {
     let note = home.metadata()?;
     let is_its_file = |recorded: &ImportedFileStamp| {
         original::resolve(&recorded.path) == file
             || ImportedFileStamp::of(file).is_none_or(|now| now.is_same_version(recorded))
     };
     match note.original {
-        Some(original) if is_its_file(&original) => {}
+        Some(original) if is_its_file(&original) => Ok(()),
         Some(original) => bail!(
             "{} has the data of {}: name another directory with --data",
             home.path().display(),
@@ -464,22 +431,6 @@ fn merge_with_saved_config(
             quoted_path(home.path())
         ),
     }
-    let me = given.member.first().context("a single node is a member")?;
-    match raw.member.first_mut() {
-        Some(member) if note.is_private => member.clone_from(me),
-        Some(member) => member.durus.clone_from(&me.durus),
-        None => {}
-    }
-    // The same options leave the configuration as it is, so that a start on a full disk need not write it.
-    let is_default =
-        raw.listen.durus.is_none() && raw.listener.is_empty() && !raw.member.is_empty();
-    raw.listen.durus =
-        given.listen.durus.or_else(|| (!is_default).then(|| OneOrMore(vec![me.durus.clone()])));
-    raw.listen.unix = given.listen.unix;
-    raw.limits.allow_quit = given.limits.allow_quit.or(raw.limits.allow_quit);
-    raw.log.level = given.log.level.or(raw.log.level);
-    raw.log.file = given.log.file.or(raw.log.file);
-    Ok(raw)
 }
 
 fn serve_read_only(single: &SingleNodeArgs, file: &Path) -> Result<()> {
@@ -494,7 +445,7 @@ fn serve_read_only(single: &SingleNodeArgs, file: &Path) -> Result<()> {
     if file != current && original::path_before_retirement(file).is_none() {
         imported::refuse_if_marked(file, &home, None)?;
     }
-    let address = address::format_host_port(&single.host, single.port());
+    let address = address::format_host_port(single.host(), single.port());
     let listener = resolve_client_port(&address)
         .and_then(std::net::TcpListener::bind)
         .with_context(|| format!("cannot listen on {address}"))?;

@@ -101,7 +101,6 @@ pub fn become_new_database(home: &EnrolmentDirectory, _lock: &DirLock) -> Result
     home.change_note(|note| {
         *note = EnrolmentMetadata {
             is_private: true,
-            has_chosen_port: true,
             original: note.original.take().map(|stamp| own_stamp(stamp, &records, home)),
             settings: settings.unwrap_or_else(|| note.settings.clone()),
             ..EnrolmentMetadata::default()

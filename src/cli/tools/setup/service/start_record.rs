@@ -69,7 +69,7 @@ fn hash_configuration(home: &EnrolmentDirectory) -> Result<String> {
         let mut config = home.read_node()?.check()?;
         let peer = config.me().peer.clone();
         (config.members, config.join, config.import) = (Vec::new(), None, None);
-        format!("{config:?} {peer} {:?}", home.metadata()?.pack_bytes)
+        format!("{config:?} {peer} {:?}", home.metadata()?.options.gcbytes)
     } else {
         let text = file::read(&home.configuration())?;
         text.lines().filter(|line| !line.starts_with("nodes = ")).collect()

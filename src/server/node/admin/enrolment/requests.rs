@@ -409,5 +409,12 @@ async fn move_peer_port_off_loopback(
         let set = SetMember { node: name, dry_run: false, force: true, reason, change };
         ask_core(gateway, asked_by, Verb::SetMember(set)).await?;
     }
-    this.blocking(|this| this.directory.change_note(|note| note.is_private = false)).await
+    this.blocking(move |this| {
+        this.directory.change_note(|note| {
+            note.is_private = false;
+            // `serve` can move the node back with its former option.
+            note.options.advertise.take_if(|_| has_moved);
+        })
+    })
+    .await
 }
