@@ -19,24 +19,24 @@ fn configuration_for_three_hosts_is_valid_on_each_host() {
     }
 }
 
-/// Rotates the log as deploy/packages/logrotate does: the file is renamed, then the node gets SIGHUP.
 #[test]
-fn sighup_after_log_rotation_opens_a_new_file() {
-    assert!(
-        include_str!("../../../../deploy/packages/logrotate").contains("--signal=HUP packmaster")
-    );
+fn a_renamed_log_is_continued_in_a_new_file() {
     let dir = TempDir::new().expect("create a directory");
     let (log, old) = (dir.path().join("packmaster.log"), dir.path().join("packmaster.log.1"));
     let mut cluster =
         Builder::default().nodes(1).set(&format!("log.file={}", log.display())).start();
-    let epoch = cluster.wait_healthy().epoch;
+    cluster.wait_healthy();
     let pid = cluster.nodes[0].pid().expect("the node is running");
-    for signal in [Signal::USR1, Signal::USR2] {
-        kill_process(pid, signal).expect("send a signal that the node ignores");
-    }
     fs::rename(&log, &old).expect("rename the log");
-    kill_process(pid, Signal::HUP).expect("send SIGHUP");
-    cluster.wait_for("a new log file", |_| log.exists().then_some(()));
+    cluster.wait_for("a new log file", |cluster| {
+        cluster.ctl(&["pack", "--wait"]);
+        log.exists().then_some(())
+    });
+    let epoch = cluster.wait_healthy().epoch;
+    // Scripts for the rotation of logs send these.
+    for signal in [Signal::USR1, Signal::USR2, Signal::HUP] {
+        kill_process(pid, signal).expect("send a signal that the node survives");
+    }
     let of_before = fs::read_to_string(&old).expect("read the old log");
     assert!(of_before.contains("node is up"), "{of_before}");
     assert_eq!(cluster.wait_healthy().epoch, epoch, "the process has restarted");
