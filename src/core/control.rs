@@ -77,6 +77,7 @@ pub(crate) use apply::{ApplyOutcome, COMMAND_FORMAT, EPOCH_MAX};
 pub(crate) use codec::StateError;
 pub(crate) use codec::decode_fields;
 pub use decision_kind::DecisionKind;
+pub(crate) use former_names::parse_leaving_member_name;
 pub use levels::COMMAND_LEVEL;
 pub(crate) use levels::INSTALL_NEWER;
 pub(crate) use levels::{LOW_SPACE_LEVEL, RECOVER_FENCE_COMMAND_LEVEL, level_of_peer};

@@ -223,7 +223,7 @@ pub fn advice(view: &ClusterView, status: &Status) -> Vec<Advice> {
 fn was_removed(view: &ClusterView, name: &str) -> bool {
     view.state.history().any(|decision| {
         decision.kind() == DecisionKind::MemberLeaves
-            && super::model::sentences::parse_leaving_member_name(&decision.why) == name
+            && crate::control::parse_leaving_member_name(&decision.why) == name
     })
 }
 

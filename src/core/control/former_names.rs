@@ -7,10 +7,14 @@ use packmaster_proto::control::FormerName;
 
 use super::DecisionKind;
 use super::state::State;
-use crate::admin::model::sentences::parse_leaving_member_name;
 use crate::types::NodeId;
 
 pub(super) const FORMER_NAMES_MAX: usize = 256;
+
+/// The member's name in the reason of a `MemberLeaves` decision, which must begin with it.
+pub(crate) fn parse_leaving_member_name(why: &str) -> &str {
+    why.split_once(' ').map_or(why, |(name, _)| name)
+}
 
 impl State {
     /// The node that was the last to give up this name. It may still be a member, under another name.

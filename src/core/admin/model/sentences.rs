@@ -19,11 +19,6 @@ pub fn without_pack_sizes(durations: &str) -> &str {
     durations.split_once("; ").map_or(durations, |(durations, _)| durations)
 }
 
-/// The member's name in the reason of a `MemberLeaves` decision, which must begin with it.
-pub(crate) fn parse_leaving_member_name(why: &str) -> &str {
-    why.split_once(' ').map_or(why, |(name, _)| name)
-}
-
 impl Status {
     /// The summary without the sentences of the problems, for a place that lists those.
     pub(crate) fn summary_without_problems(&self) -> &str {
