@@ -74,7 +74,7 @@ pub fn reload(address: Option<&str>) -> Result<bool, String> {
         }
         match reload_proxy_and_wait(pid, status.ready, stream) {
             Ok(report) if let Some(other) = other_program_of(&report) => errors.push(format!(
-                "process {pid} has read its configuration, but runs {other}, and not this program. If it is a service, \
+                "process {pid} has reloaded, and now runs {other}, which is not this program. If it is a service, \
                  run `packmaster service`. Otherwise restart it with the program that you want"
             )),
             Ok(ProxyStatusReport { version, status, .. }) => {

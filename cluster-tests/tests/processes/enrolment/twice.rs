@@ -115,7 +115,9 @@ fn a_host_stays_one_member_and_keeps_its_edits() {
         let printed = hosts.type_in(*host, &format!("mkdir -p other; cd other; {command}"));
         assert!(printed.contains("has joined already"), "{printed}");
     }
+    hosts.refuses(APP, "packmaster join --data site-proxy1.proxy --port 2980", "stop it");
     [proxy, second, first].into_iter().for_each(|process| process.stop());
+    hosts.refuses(1, &format!("cd other; {}", again[0].1), "add --data");
     for host in [0, 1] {
         hosts.type_in(host, "sed -i s/127.0.0.1:5000/127.0.0.1:5001/ */packmaster.toml");
     }

@@ -9,6 +9,7 @@ use packmaster_server::config::single::parse_listen_host;
 use packmaster_server::config::{
     DURUS_PORT, DurusAddress, OneOrMore, RawConfig, advertised_address, host_and_port, split_list,
 };
+use packmaster_server::enrolment::EnrolmentError;
 use packmaster_server::enrolment::address::{
     self, HTTP_PLUS, LOOPBACK, PEER_PORT_OFFSET, format_host_port,
 };
@@ -41,8 +42,8 @@ use crate::client::units::SystemdUnit;
 The token says whether this host becomes a node, a proxy or an administrator's host. A node gets a certificate, \
 fetches the database, and runs until Ctrl-C, or as a service. The same command continues after an interruption, and \
 starts the node again later. Repeat it with another address to move the node.
-A host that has joined stays that member or proxy, also with a new token. For a second one, add --data or an unused \
---port.
+A host that has joined stays that member, also with a new token. It keeps its proxy too, which takes the token's name \
+unless it is running and ready. For a second one, add --data or an unused --port.
 Examples: packmaster join TOKEN --service
           packmaster join --advertise 10.0.0.7 --service
           ssh db1 packmaster invite | packmaster join -")]
@@ -64,7 +65,8 @@ pub struct Args {
     #[arg(long, value_parser = parse_listen_host)]
     host: Option<String>,
     /// Port for Durus clients; the port for nodes is 1000 higher, and the port for the status pages 2000 higher. A
-    /// single node that `serve` has created keeps those two [default: 2972, or the next free one]
+    /// single node that `serve` has created keeps those two [default: 2972, or the next free one; for a proxy, the
+    /// next from 2990]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=i64::from(u16::MAX - HTTP_PLUS)))]
     port: Option<u16>,
     /// Address for other nodes, proxies and `packmaster ctl` [default: the advertised host, port + 1000]
@@ -213,7 +215,17 @@ fn set_up_and_start_proxy(
         claim_to_start(home, args.service)?;
     } else {
         check_service_conflicts(home, false)?;
+        ensure!(
+            !options.has_new() || process::find_pid_using(home).is_none(),
+            "{} runs with other options: stop it, and repeat this command. For a second proxy, add a new --data",
+            home.title()
+        );
         super::settle(home)?;
+    }
+    if let (Some(token), Ok(own)) = (token, home.identity())
+        && own.name != token.name
+    {
+        outln!("This host has joined already, as {}. That proxy takes the new name.", own.name);
     }
     proxy::set_up(home, token, &listen, options.new.http.as_deref())?;
     options.remember(home)?;
@@ -287,7 +299,11 @@ fn set_up_and_start_node(
     }
     if let Some(token) = token.filter(|token| !has_redeemed(home, token)) {
         let peer = if is_new { planned_peer_address(token, &options.new, &taken) } else { None };
-        redeem_for_address(home, token, peer.unwrap_or_default())?;
+        redeem_for_address(home, token, peer.unwrap_or_default()).inspect_err(|error| {
+            if is_new && args.data.is_none() && matches!(error, EnrolmentError::Refused(_)) {
+                errln!("note: if this host has joined in another directory, add --data with that node's directory");
+            }
+        })?;
     }
     let raw = match token {
         Some(token) if is_new => RawConfig {
