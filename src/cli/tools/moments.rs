@@ -23,13 +23,13 @@ pub fn parse_time_us(text: &str) -> Result<u64> {
 
 /// A point in time in the past, parsed from the command line.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct PastTime {
+pub(crate) struct GivenTime {
     pub time_us: u64,
-    /// The time was given as a duration, and counted back from this host's clock.
+    /// The time was given as a duration, and counted from this host's clock.
     pub is_relative: bool,
 }
 
-impl PastTime {
+impl GivenTime {
     /// The time by the cluster's clock, which dates decisions and commits. Only a relative time is corrected.
     pub(crate) fn to_cluster_time_us(self, client: &Client) -> u64 {
         if !self.is_relative {
@@ -54,15 +54,19 @@ impl PastTime {
 }
 
 /// Like `parse_time_us`, but remembers whether the time is relative.
-pub(crate) fn parse_date_or_time_ago(text: &str) -> Result<PastTime> {
+pub(crate) fn parse_date_or_time_ago(text: &str) -> Result<GivenTime> {
+    parse_date_or_duration(text, TimeDirection::Past)
+}
+
+fn parse_date_or_duration(text: &str, side: TimeDirection) -> Result<GivenTime> {
     let now = wall_us();
-    let time = parse_unambiguous_us(text, now, TimeDirection::Past)?;
-    let is_relative = point_in_time_us(text, now + 1, TimeDirection::Past)? != time;
-    Ok(PastTime { time_us: print_and_return_time(text, time, now), is_relative })
+    let time = parse_unambiguous_us(text, now, side)?;
+    let is_relative = point_in_time_us(text, now + 1, side)? != time;
+    Ok(GivenTime { time_us: print_and_return_time(text, time, now), is_relative })
 }
 
 /// Parses the time of an earlier state. Rejects a future time, whose state is not known yet.
-pub(crate) fn parse_time_refusing_future(text: &str) -> Result<PastTime> {
+pub(crate) fn parse_time_refusing_future(text: &str) -> Result<GivenTime> {
     let now = wall_us();
     let time = parse_unambiguous_us(text, now, TimeDirection::Past)?;
     if time > now {
@@ -76,11 +80,9 @@ pub(crate) fn parse_time_refusing_future(text: &str) -> Result<PastTime> {
     Ok(time)
 }
 
-/// Like `parse_time_us`, but a duration counts forward from now. Never returns 0.
-pub(crate) fn parse_future_time_us(text: &str) -> Result<u64> {
-    let now = wall_us();
-    let time = parse_unambiguous_us(text, now, TimeDirection::Future)?;
-    Ok(print_and_return_time(text, time, now).max(1))
+/// Like `parse_date_or_time_ago`, but a duration counts forward from now.
+pub(crate) fn parse_future_time(text: &str) -> Result<GivenTime> {
+    parse_date_or_duration(text, TimeDirection::Future)
 }
 
 fn parse_unambiguous_us(text: &str, now_us: u64, side: TimeDirection) -> Result<u64> {

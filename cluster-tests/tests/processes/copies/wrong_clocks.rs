@@ -6,9 +6,11 @@ use std::process::Command;
 use std::time::SystemTime;
 
 use cluster_tests::binary::packmaster;
+use cluster_tests::child::Limited;
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::fixture::print;
 use cluster_tests::stock_client::StockClient;
+use cluster_tests::wait::LIMIT;
 
 use crate::copies::own_archive::{archived, set, wait_archive};
 use crate::copies::restore::{restore, seq};
@@ -202,5 +204,32 @@ fn long_run_tools_with_a_wrong_clock_remove_nothing_by_its_age() {
             .done()
             .contains("a wrong clock has dated them")
     );
+    cluster.finish();
+}
+
+#[test]
+fn a_promote_in_ten_minutes_goes_by_the_clock_of_the_cluster() {
+    let Some(library) = library() else { return };
+    let cluster = Builder::default().start();
+    let master = cluster.wait_healthy().master.unwrap();
+    let target = if master == "n1" { "n2" } else { "n1" };
+    let mut ctl = Command::new(packmaster());
+    ctl.env("LD_PRELOAD", library)
+        .env("FAKETIME", "+400d")
+        .env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
+    ctl.args([
+        "ctl",
+        "promote",
+        target,
+        "--at",
+        "10min",
+        "--node",
+        &cluster.nodes[0].peer.to_string(),
+    ]);
+    let printed = String::from_utf8(ctl.output_within(LIMIT).unwrap().stdout).unwrap();
+    let at =
+        printed.split([' ', ',', ';', '\n']).find_map(|word| humantime::parse_rfc3339(word).ok());
+    let ahead = at.expect(&printed).duration_since(SystemTime::now()).unwrap();
+    assert!(ahead.as_secs() <= 600, "{printed}");
     cluster.finish();
 }

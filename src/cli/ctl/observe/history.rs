@@ -18,7 +18,7 @@ use super::authors;
 use crate::client::{Client, Failure};
 use crate::ctl::CtlOutput;
 use crate::ctl::recover::restore::plan::preview_from_any_voter;
-use crate::tools::moments::{PastTime, parse_date_or_time_ago};
+use crate::tools::moments::{GivenTime, parse_date_or_time_ago};
 use crate::tools::try_print_line;
 
 const FOLLOW_POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -36,7 +36,7 @@ pub struct Args {
     explain: Option<u64>,
     /// Start at this time: 2h ago, or "2026-12-19 14:00 UTC"
     #[arg(long, value_name = "T", value_parser = parse_date_or_time_ago)]
-    since: Option<PastTime>,
+    since: Option<GivenTime>,
     /// Print a line for each decision, also new ones, until interrupted; as JSON, one object in each line
     #[arg(long)]
     follow: bool,

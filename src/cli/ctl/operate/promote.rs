@@ -43,7 +43,7 @@ pub(in crate::ctl) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Fai
     if args.dry_run {
         crate::ctl::database::print_heading(client)?;
     }
-    if let Some(verb) = args.when.to_request(&args.node, args.dry_run, &args.reason) {
+    if let Some(verb) = args.when.to_request(client, &args.node, args.dry_run, &args.reason) {
         let is_timed = matches!(&verb, Verb::SchedulePromote(promote) if promote.at_wall_us != 0);
         let output = client.change(verb).map(success_output)?;
         let output = if args.dry_run { output.changed(false) } else { output };

@@ -15,7 +15,7 @@ use packmaster_server::system::wall_us;
 
 use super::progress_bar;
 use crate::client::{Client, Failure, refused};
-use crate::tools::moments::{PastTime, parse_time_refusing_future};
+use crate::tools::moments::{GivenTime, parse_time_refusing_future};
 use crate::tools::open_read_only;
 
 #[derive(Clone, Copy, Debug, Default, clap::Args)]
@@ -25,7 +25,7 @@ pub struct PointInTime {
     at_seq: Option<u64>,
     /// State at this time: 2026-12-19T14:00:00+01:00, "2026-12-19 14:00 UTC", or a time ago such as 2h
     #[arg(long, value_name = "T", value_parser = parse_time_refusing_future)]
-    at_time: Option<PastTime>,
+    at_time: Option<GivenTime>,
 }
 
 impl PointInTime {

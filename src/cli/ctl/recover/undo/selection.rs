@@ -12,7 +12,7 @@ use packmaster_server::system::wall_us;
 use super::timeline::{Commit, Span, Timeline};
 use crate::client::Client;
 use crate::ctl::observe::authors::Authors;
-use crate::tools::moments::{PastTime, parse_time_refusing_future};
+use crate::tools::moments::{GivenTime, parse_time_refusing_future};
 
 /// A command names at most this many seqs and ranges. A longer list becomes one range with the selectors.
 const LISTED_MAX: usize = 20;
@@ -26,10 +26,10 @@ pub(super) struct Selection {
     seqs: Vec<Seqs>,
     /// Select the transactions from this time on: 10min ago, or "2026-12-19 14:00 UTC"
     #[arg(long, value_name = "T", value_parser = parse_time_refusing_future, conflicts_with = "seqs")]
-    since: Option<PastTime>,
+    since: Option<GivenTime>,
     /// Select none after this time
     #[arg(long, value_name = "T", value_parser = parse_time_refusing_future, conflicts_with = "seqs")]
-    until: Option<PastTime>,
+    until: Option<GivenTime>,
     /// Only those of clients with these whole words in their names: a label, a program, "process 4711"; repeatable
     #[arg(long, value_name = "WORDS", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     client: Vec<String>,
@@ -114,7 +114,7 @@ pub(super) fn seq_words(seqs: &BTreeSet<Seq>, timeline: &Timeline<'_>) -> Vec<St
 
 impl Selection {
     pub fn span(&self, client: &Client) -> Span {
-        let time_us = |time: PastTime| time.to_cluster_time_us(client);
+        let time_us = |time: GivenTime| time.to_cluster_time_us(client);
         match self.since {
             Some(since) => Span {
                 after: Moment::Time(time_us(since).saturating_sub(1)),
