@@ -84,7 +84,7 @@ fn a_new_disk_takes_the_place_of_a_lost_one() {
     cluster.type_line(&typed).done();
     wait_back(&cluster);
     let again = cluster.ctl(&["member", "replace", &name]);
-    assert!(again.stderr.contains("runs on the disk that the cluster knows"), "{again:?}");
+    assert!(again.code == Some(0) && again.stdout.contains("\"changed\": false"), "{again:?}");
 
     // The new disk counts: without another node, it is needed for every commit.
     cluster.kill(other);
@@ -317,7 +317,7 @@ fn long_run_three_nodes_become_five_and_three_others_stay() {
     remove(&mut fixture.cluster, 2);
     wait_members(&fixture.cluster, &["n4", "n5", "n6"]);
     let late = fixture.cluster.ctl(&["member", "remove", "n1"]);
-    assert!(late.code == Some(1) && late.stderr.contains("there is no member \"n1\""), "{late:?}");
+    assert!(late.code == Some(0) && late.stdout.contains("\"changed\": false"), "{late:?}");
     fixture.wait_for_commits("commits without any first member", 20);
     // All nodes restart at once, each with a configuration that lists former members.
     for i in 3..6 {

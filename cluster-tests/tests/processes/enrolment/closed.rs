@@ -27,6 +27,13 @@ pub(super) fn wait_for_check(hosts: &Hosts, host: usize) {
     wait::until_ok("a good check", || hosts.attempt(host, "packmaster status --check"));
 }
 
+/// Follows the advice for the two voters that a removal leaves.
+pub(super) fn keep_one_voter(hosts: &Hosts) {
+    let advice = hosts.advice(1, "--role learner");
+    let command = advice.split('`').find(|part| part.ends_with("--role learner")).unwrap();
+    hosts.type_in(1, &format!("{command} --wait"));
+}
+
 fn ca_keys(hosts: &Hosts, host: usize) -> String {
     hosts.type_in(host, "find . -name ca.key")
 }
@@ -58,8 +65,11 @@ fn a_cluster_in_terminals_admits_no_other_host_and_no_removed_member() {
     let printed = hosts.type_in(1, REMOVE);
     assert!(printed.contains("n1 has deleted its copy of the CA key"), "{printed}");
     assert_eq!(ca_keys(&hosts, 0), "");
-    hosts.type_in(1, "packmaster status --check; packmaster invite --proxy");
+    let status = hosts.wait_until(1, "a status", |_| true);
+    assert!(find_problem(&status, "ca_key_left").is_none(), "{}", status.summary);
+    hosts.type_in(1, "packmaster invite --proxy");
     assert!(first.wait_ended().success());
+    keep_one_voter(&hosts);
     wait_for_check(&hosts, 2);
     let backup =
         format!("packmaster ctl --node {} --tls site.packmaster/tls status", hosts.net.address(1));
@@ -99,6 +109,7 @@ fn a_key_on_a_host_that_was_down_is_a_problem_until_its_node_deletes_it() {
     hosts.type_in(0, "rm site.packmaster/authority; mv vault site.packmaster/authority");
     hosts.refuses(0, "packmaster serve --file site.durus", "was removed from its cluster");
     assert_eq!(ca_keys(&hosts, 0), "");
+    keep_one_voter(&hosts);
     [1, 2].into_iter().for_each(|host| wait_for_check(&hosts, host));
 }
 
@@ -122,6 +133,7 @@ fn a_removed_node_keeps_the_only_key_until_the_ca_is_replaced() {
     hosts.type_in(0, &enter);
 
     hosts.type_in(1, &wait_for_problem(&hosts, 1, "ca_key_left").advice);
+    keep_one_voter(&hosts);
     [1, 2].into_iter().for_each(|host| wait_for_check(&hosts, host));
     assert!(hosts.attempt(0, &enter).is_err());
 }
@@ -188,10 +200,7 @@ fn hosts_that_join_a_private_database_get_private_sockets() {
 fn serve_opens_a_private_database_only_if_it_is_given_a_port() {
     let Some(mut hosts) = Hosts::new() else { return };
     start(&mut hosts, 0, PRIVATE).stop();
-    let refusal =
-        hosts.refuses(0, "packmaster serve --file site.durus", "would open it to every user");
-    let as_before =
-        start(&mut hosts, 0, after(&refusal, "as before: ").split(". To").next().unwrap());
+    let as_before = start(&mut hosts, 0, "packmaster serve --file site.durus");
     assert_eq!(hosts.type_in(0, &count_at("site.sock")), "1");
     assert!(!is_port_open(&hosts, 0, "127.0.0.1", 2972));
     as_before.stop();

@@ -36,7 +36,8 @@ fn mistakes_are_refused_before_they_are_saved_and_a_restart_is_quiet() {
     hosts.refuses(0, &format!("{SERVE} --logfile missing/log"), "does not exist");
     let _first = hosts.serve();
     let join = hosts.type_in(0, "packmaster invite");
-    hosts.refuses(0, &format!("{join} --port 2972"), "is in use");
+    assert!(hosts.type_in(0, &format!("{join} --port 2972")).contains("has joined already, as n1"));
+    hosts.refuses(0, &format!("{join} --port 2972 --data site-n2.packmaster"), "is in use");
     let second = hosts.start(0, &format!("{join} --port 2973"));
     second.wait_for_text("Ready: n2");
     second.stop();

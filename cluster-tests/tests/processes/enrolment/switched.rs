@@ -43,7 +43,8 @@ fn a_reload_follows_a_switched_link_or_fails() {
     // Bytes at the end of a program do not disturb it.
     hosts.type_in(
         APP,
-        "for n in 1 2 3; do mkdir $n; cp \"$(command -v packmaster)\" $n; echo $n >>$n/packmaster; done; ln -s 1 current",
+        "for n in 1 2 3; do mkdir $n; cp \"$(command -v packmaster)\" $n; echo $n >>$n/packmaster; done
+         ln -s 1 current",
     );
     let join = hosts.type_in(0, "packmaster invite --proxy");
     let proxy = hosts.start(APP, &format!("current/{join}"));

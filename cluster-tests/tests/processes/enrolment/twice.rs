@@ -5,6 +5,7 @@ use std::fs;
 use cluster_tests::wait;
 use serde_json::Value;
 
+use super::closed::keep_one_voter;
 use super::hosts::{APP, Hosts, SERVE};
 
 #[track_caller]
@@ -68,8 +69,7 @@ fn every_command_that_sets_a_state_runs_twice() {
     // The removal has left two voters.
     has_problem(&hosts, "two_voters", true);
     hosts.refuses(0, "packmaster status --check", "invite --witness");
-    let advice = hosts.advice(0, "--role learner");
-    hosts.type_in(0, advice.split('`').find(|part| part.ends_with("--role learner")).unwrap());
+    keep_one_voter(&hosts);
     has_problem(&hosts, "two_voters", false);
 
     run_twice(&hosts, 1, &["leave --yes stock.durus"]);

@@ -273,6 +273,7 @@ fn long_run_what_the_previous_release_has_left_open_is_reported() {
     hosts.refuses(0, SERVE, "was removed from its cluster");
     hosts.type_in(0, "test ! -e site.packmaster/authority");
     hosts.type_in(1, "packmaster ctl authority --destroyed n1");
+    closed::keep_one_voter(&hosts);
     closed::wait_for_check(&hosts, 2);
 }
 

@@ -19,7 +19,7 @@ fn one_node_forms_the_cluster_and_the_others_join_in_any_order() {
         });
     }
     init(&cluster, 0).done();
-    assert!(init(&cluster, 0).stderr.contains("belongs to a cluster already"));
+    assert!(init(&cluster, 0).done().stdout.contains("belongs to the cluster already"));
     cluster.launch(0);
     cluster.wait_healthy();
     commit(&cluster, 0, b"first");

@@ -209,7 +209,8 @@ fn a_removed_member_loses_its_certificate() {
     cluster.wait_for("the node to ask", |cluster| {
         cluster.ctl(&["member", "add", "n3", "--dry-run"]).code.filter(|code| *code == 0)
     });
-    assert_eq!(cluster.status_of(0).next, [""; 0]);
+    let next = cluster.status_of(0).next;
+    assert!(next.iter().all(|line| line.contains("adds a third vote")), "{next:?}");
     cluster.kill(2);
 
     assert!(cluster.type_line(&remove("n2")).done().stdout.contains("Its certificate is revoked"));

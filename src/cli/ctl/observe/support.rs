@@ -93,7 +93,9 @@ pub(in crate::ctl) fn run(
     let data = if args.with_data { "data" } else { "no data" };
     let mut text = format!("Saved {name}. It contains {data} of objects.");
     text += format!("\n{}", missing.join("\n")).trim_end();
-    let json = serde_json::json!({"outcome": "done", "changed": true, "file": to.to_string_lossy(), "missing": missing});
+    let file = to.to_string_lossy();
+    let json =
+        serde_json::json!({"outcome": "done", "changed": true, "file": file, "missing": missing});
     match output {
         _ if !is_standard_output => return Ok(CtlOutput { text, json, exit_code: 0 }),
         OutputFormat::Table => errln!("{text}"),
