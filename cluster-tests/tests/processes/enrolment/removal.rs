@@ -43,6 +43,7 @@ fn a_node_is_removed_by_a_command_that_asks_only_that_node() {
     let Some(mut hosts) = Hosts::new() else { return };
     let [_first, mut second, mut third] = hosts.three_nodes();
     let remove = "packmaster ctl member remove --force --reason test --wait";
+    hosts.type_in(0, "packmaster ctl promote n1");
     // While elections are paused, the member stays, so this command finds it leaving.
     hosts.type_in(2, "packmaster ctl pause; packmaster ctl member remove n3 --force --reason test");
     hosts.wait_until(2, "its role", |status| status.node("n3").unwrap().role == "leaving");

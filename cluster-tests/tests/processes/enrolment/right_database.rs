@@ -218,7 +218,8 @@ fn commands_after_leave_do_not_reach_another_cluster_on_the_host() {
     }
     hosts.refuses(0, "env -C app packmaster leave", "found no node");
     proxy.stop();
-    for command in ["status", "ctl pause", "invite", "leave"] {
+    assert!(hosts.type_in(0, "env -C blog packmaster leave").contains("has left already"));
+    for command in ["status", "ctl pause", "invite", "leave other.durus"] {
         hosts.refuses(0, &format!("env -C blog packmaster {command}"), "`packmaster leave` has");
     }
     assert!(!hosts.wait_healthy(0, 1).paused);

@@ -45,10 +45,10 @@ fn every_command_that_sets_a_state_runs_twice() {
         "ctl promote n2",
         "ctl promote n3 --at 2099-01-01T00:00:00Z",
         "ctl promote n3 --cancel",
-        "ctl pause --reason work",
+        "ctl pause",
         "ctl resume",
         "ctl drain n3",
-        "ctl undrain n3",
+        "ctl drain n3 --undo",
         "ctl config set keep.age 2h",
         "ctl config set keep.age default",
         "ctl config apply settings.toml",
@@ -116,8 +116,9 @@ fn a_host_stays_one_member_and_keeps_its_edits() {
         assert!(printed.contains("has joined already"), "{printed}");
     }
     hosts.refuses(APP, "packmaster join --data site-proxy1.proxy --port 2980", "stop it");
-    [proxy, second, first].into_iter().for_each(|process| process.stop());
+    second.stop();
     hosts.refuses(1, &format!("cd other; {}", again[0].1), "add --data");
+    [proxy, first].into_iter().for_each(|process| process.stop());
     for host in [0, 1] {
         hosts.type_in(host, "sed -i s/127.0.0.1:5000/127.0.0.1:5001/ */packmaster.toml");
     }
