@@ -153,8 +153,12 @@ impl RandomHost {
                     "{backup}"
                 );
             } else {
-                for line in [backup, command("ctl pause"), command("serve --stop")] {
+                for line in [backup, command("ctl pause")] {
                     self.hosts.attempt(0, &line).expect_err(&line);
+                }
+                // It finds its node stopped, or refuses. The last check shows that it has stopped no other node.
+                if let Ok(printed) = self.hosts.attempt(0, &command("serve --stop")) {
+                    assert!(printed.contains("does not run"), "{printed}");
                 }
             }
         }

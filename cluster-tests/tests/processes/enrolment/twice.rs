@@ -68,7 +68,8 @@ fn every_command_that_sets_a_state_runs_twice() {
 
     // The removal has left two voters.
     has_problem(&hosts, "two_voters", true);
-    hosts.refuses(0, "packmaster status --check", "invite --witness");
+    hosts.refuses(0, "packmaster status --check", "are the only voters");
+    hosts.advice(0, "invite --witness");
     keep_one_voter(&hosts);
     has_problem(&hosts, "two_voters", false);
 
