@@ -303,8 +303,8 @@ fn all_setting_names() -> String {
     TABLE.map(|definition| definition.name).join(", ")
 }
 
-/// Like [`check`], for user input: also refuses ambiguous durations and sizes. The canonical text is what gets proposed, since
-/// every version parses it the same way.
+/// Like [`check`], for user input: also refuses ambiguous durations and sizes. The canonical text is what gets
+/// proposed, since every version parses it the same way.
 pub fn canonicalize_user_input(name: &str, value: &str) -> Result<Option<String>, SettingError> {
     if let Some(SettingDefinition { name, kind: SettingValueType::Duration, .. }) = definition(name)
         && let Err(why @ (ParseError::MinutesOrMonths { .. } | ParseError::NoUnit(_))) =

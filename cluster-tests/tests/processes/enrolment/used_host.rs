@@ -28,7 +28,9 @@ fn beside_a_file_every_command_means_its_node_in_any_state() {
     hosts.type_in(0, "cd shop; packmaster serve --stop");
     assert!(shop.wait_ended().success());
     for place in ["shop", "disk", "disk/shop/tls"] {
-        for command in ["status", "invite", "serve --stop"] {
+        let stopped = hosts.type_in(0, &format!("env -C {place} packmaster serve --stop"));
+        assert!(stopped.contains("does not run") && stopped.contains("disk/shop"), "{stopped}");
+        for command in ["status", "invite"] {
             hosts.refuses(0, &format!("env -C {place} packmaster {command}"), "does not run");
         }
         let unit = hosts.type_in(0, &format!("cd {place}; packmaster service --print"));
