@@ -4,7 +4,7 @@ use packmaster_proto::admin::{Drain, SchedulePromote, SetPause};
 use packmaster_proto::control::command::Kind;
 use packmaster_proto::control::{Beat, NodeDrain, NodePause, Pause, PromoteSchedule, Seen};
 
-use super::plan::{AdminRequestPlan, dry_run_command, member_named};
+use super::plan::{AdminRequestPlan, dry_run_command, member_named, was_removed};
 use super::rejection::Rejection;
 use crate::admin::status::maintenance::rfc3339_whole_seconds;
 use crate::control::Refusal;
@@ -15,6 +15,12 @@ use crate::types::NodeId;
 
 /// A scheduled time may lie this far in the past, since clocks differ and requests take time.
 const SCHEDULE_IN_PAST_US_MAX: u64 = 10_000_000;
+
+/// The plan for a request that takes something back from a member: its removal has done that.
+fn ended_by_removal(name: &str, cx: &Context) -> Option<AdminRequestPlan> {
+    was_removed(name, cx)
+        .then(|| AdminRequestPlan::Already(format!("{name} is no longer a member")))
+}
 
 pub(super) fn plan_pause(
     set: &SetPause,
@@ -30,6 +36,9 @@ pub(super) fn plan_pause(
     let wanted = set.paused.then_some(until_wall_us);
     let maintenance = cx.control.maintenance();
     if !set.node.is_empty() {
+        if let Some(plan) = ended_by_removal(&set.node, cx).filter(|_| !set.paused) {
+            return Ok(plan);
+        }
         let node = member_named(&set.node, cx)?.id.0;
         let state = if set.paused { "paused" } else { "resumed" };
         return Ok(if wanted == maintenance.paused.get(&node).copied() {
@@ -61,6 +70,9 @@ pub(super) fn plan_drain(
     own: &Beat,
     cx: &Context,
 ) -> Result<AdminRequestPlan, Rejection> {
+    if let Some(plan) = ended_by_removal(&drain.node, cx).filter(|_| drain.undo) {
+        return Ok(plan);
+    }
     let node = member_named(&drain.node, cx)?.id;
     let drained = !drain.undo;
     if drained == cx.control.maintenance().is_drained(node) {
@@ -96,6 +108,9 @@ pub(super) fn plan_scheduled_promote(
     cx: &Context,
 ) -> Result<AdminRequestPlan, Refusal> {
     let SchedulePromote { node, at_wall_us, cancel, dry_run, reason } = promote;
+    if let Some(plan) = ended_by_removal(&node, cx).filter(|_| cancel) {
+        return Ok(plan);
+    }
     let id = member_named(&node, cx)?.id.0;
     let scheduled = cx.control.maintenance().promote.as_ref().filter(|it| it.target == id);
     if cancel && scheduled.is_none() {
