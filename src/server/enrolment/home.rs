@@ -64,6 +64,9 @@ pub struct EnrolmentMetadata {
     pub linked_file: Option<PathBuf>,
     /// The path of `original` is known to have had no database since the import.
     pub is_file_retired: bool,
+    /// The file that `leave` has written.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stock_file: Option<PathBuf>,
     /// The last value that each option of `serve` and `join` has had.
     pub options: GivenOptions,
     /// The database was private when this host joined it, or when this node later had only Unix sockets.

@@ -60,7 +60,9 @@ fn every_command_that_sets_a_state_runs_twice() {
         "ctl member remove db3 --wait",
     ];
     run_twice(&hosts, 0, &commands);
-    for command in ["ctl pack --cancel", "ctl accept-loss", "ctl restore --release"] {
+    let of_removed = ["ctl drain db3 --undo", "ctl resume db3", "ctl promote db3 --cancel"];
+    let of_nothing = ["ctl pack --cancel", "ctl accept-loss", "ctl restore --release"];
+    for command in of_removed.into_iter().chain(of_nothing) {
         assert_eq!(changed(&hosts, 0, command), false, "{command}");
     }
     hosts.refuses(0, "packmaster ctl member remove n9", "n9");
@@ -73,7 +75,10 @@ fn every_command_that_sets_a_state_runs_twice() {
     keep_one_voter(&hosts);
     has_problem(&hosts, "two_voters", false);
 
-    run_twice(&hosts, 1, &["leave --yes stock.durus"]);
+    hosts.refuses(0, "packmaster ctl drain n9 --undo", "n9");
+    let master = usize::from(hosts.wait_healthy(0, 2).master.unwrap() == "n2");
+    run_twice(&hosts, master, &["leave --yes stock.durus"]);
+    hosts.refuses(master, "touch other; packmaster leave other", "`packmaster leave` has written");
     run_twice(&hosts, APP, &["cert init shop"]);
 }
 

@@ -71,7 +71,11 @@ pub fn run(args: &Args) -> ExitCode {
         let cluster = home.identity()?.cluster;
         let usual = || home.path().with_file_name(format!("{cluster}-stock.durus"));
         let file = args.file.clone().unwrap_or_else(usual);
-        if matches!(DirectoryKind::of(&home), DirectoryKind::Ended(End::Left)) && file.is_file() {
+        let has_left = matches!(DirectoryKind::of(&home), DirectoryKind::Ended(End::Left));
+        if has_left
+            && file.is_file()
+            && home.metadata()?.stock_file == Some(original::resolve(&file))
+        {
             outln!("{} has left already. {} is not written again.", home.title(), file.display());
             return Ok(false);
         }
@@ -129,6 +133,8 @@ fn dissolve_cluster_and_export(home: EnrolmentDirectory, file: PathBuf, args: &A
     }
     durable::sync_tree(&new)?;
     durable::rename(&new, &file)?;
+    // This only lets a repeated command succeed, so a full disk must not end the command here.
+    let _ = home.change_note(|note| note.stock_file = Some(original::resolve(&file)));
     durable::rename(&home.configuration(), &home.left())?;
     // The marker of an import stays as long as it guards a stale file.
     if let Some(mark) = DatabaseMark::of_served(&home) {
