@@ -10,6 +10,7 @@ use crate::admin::model::{Certainty, Claims, DataSafety, Grounds, NodeStatus, St
 use crate::admin::render;
 use crate::admin::render::shell::quoted;
 use crate::admin::view::ClusterView;
+use crate::control::Role;
 use crate::policy::patience;
 use crate::replication::quorum::Durability;
 use crate::types::NodeId;
@@ -79,6 +80,9 @@ impl Summary<'_> {
             }
             DataSafety::OnMajority | DataSafety::OnRunningVoters => {
                 "No acknowledged commit is lost: the voters that answer have them all."
+            }
+            DataSafety::OneCopy if self.view.state.members().any(|it| it.role == Role::Learner) => {
+                "Commits wait only for the master's disk, so a learner may lack the newest ones."
             }
             DataSafety::OneCopy => "There is no second copy: only the master has all data.",
             DataSafety::AtRisk if !status.has_durability(Durability::Local) => {
