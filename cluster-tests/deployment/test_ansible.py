@@ -51,7 +51,7 @@ with Scene('ansible') as scene:
     hosts = Lan(scene.home / 'hosts')
     scene.callback(hosts.down)
     hosts.up(packages=PACKAGES + ',python3,python3-apt')
-    db1, db2, _, app = hosts.hosts.values()
+    db1, db2, db3, app = hosts.hosts.values()
     copy = shutil.copytree(DEPLOY / 'ansible', scene.home / 'ansible')
     playbook = hosts, copy, next(scene.home.glob('*.deb'))
 
@@ -75,6 +75,17 @@ with Scene('ansible') as scene:
     assert [before == now for before, now in zip(running, pids(hosts), strict=True)] == [True, False, True, True]
     assert 'format = "json"' in db2.path('/var/lib/packmaster/packmaster.toml').read_text()
     assert run(*db2.within(), 'packmaster', 'ctl', 'config', 'get', 'pack.hours') == '22-5\n'
+    wait_until_healthy(db1)
+
+    step('a run stops at a member that has lost its disk, and continues after the steps of the guide')
+    db3.lose()
+    exit_status, output, _ = play(*playbook)
+    assert exit_status != 0 and 'packmaster invite --name n3' in output, output
+    token = run(*db1.within(), 'packmaster', 'invite', '--name', 'n3')
+    run(*db3.within(), 'packmaster', 'join', '-', '--service', input=token)
+    run(*db1.within(), 'packmaster', 'ctl', 'member', 'replace', 'n3', '--wait')
+    output, changes = converge(*playbook)
+    assert not any(changes.values()), output
     wait_until_healthy(db1)
 
     step('a run creates no second database on a first host that was installed again')

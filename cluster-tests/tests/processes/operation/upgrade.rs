@@ -93,7 +93,16 @@ fn long_run_a_cluster_under_load_is_upgraded_and_downgraded() {
         let next = fixture.cluster.index(order[0].as_str().expect("a name"));
         restart(&mut fixture, next, &new, PRESENT);
         match left {
-            3 => work_under(&mut fixture, next, &new),
+            3 => {
+                work_under(&mut fixture, next, &new);
+                // The older members could not apply this command.
+                let file = fixture.cluster.dir().join("settings.toml");
+                std::fs::write(&file, "keep.age = '2h'\npack.hours = '1-2'").expect("write a file");
+                let file = file.to_str().expect("a path in UTF-8");
+                assert_eq!(fixture.cluster.ctl(&["config", "apply", file]).code, Some(1));
+                let left = fixture.cluster.ctl(&["config", "diff", file]).done().json();
+                assert_eq!(left["differences"].as_array().map(Vec::len), Some(2), "{left}");
+            }
             2 => {
                 let last = fixture.cluster.index(order[1].as_str().expect("a name"));
                 work_under(&mut fixture, last, &old);

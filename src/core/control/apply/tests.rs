@@ -918,6 +918,12 @@ fn members_change_one_after_the_other_and_ids_are_never_used_again() {
     trace.ok(step(4, NoMember, changed(&trace)));
     assert!(trace.state.member(NodeId(4)).is_none());
     trace.no(added(4, changed(&trace)), "give n4 the id 5");
+
+    // A snapshot of 0.9.0 has the removed name only in its history.
+    let older = pb::ControlState { former_names: Vec::new(), ..trace.state.to_protobuf() };
+    for state in [&trace.state, &State::from_protobuf(older).unwrap()] {
+        assert_eq!(["n4", "n9"].map(|name| state.former_owner_of(name)), [Some(NodeId(4)), None]);
+    }
 }
 
 #[test]
