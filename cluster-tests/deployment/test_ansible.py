@@ -91,7 +91,7 @@ with Scene('ansible') as scene:
     step('a run creates no second database on a first host that was installed again')
     db1.lose()
     exit_status, output, _ = play(*playbook)
-    assert exit_status != 0 and 'packmaster join' in output, output
+    assert exit_status != 0 and 'no new database is created' in output, output
     assert not db1.path('/etc/systemd/system/packmaster.service').exists()
     writers.wait_for_progress()
     assert writers.check('127.0.0.1:2972')['reconnects'] == 0
