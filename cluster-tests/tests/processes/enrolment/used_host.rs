@@ -46,7 +46,8 @@ fn beside_a_file_every_command_means_its_node_in_any_state() {
     }
     hosts.type_in(0, "mv unmounted disk; cd shop; packmaster leave stock.durus");
     assert_eq!(hosts.type_in(0, &get("shop/stock.durus")), "shop");
-    for command in COMMANDS {
+    assert!(hosts.type_in(0, "cd shop; packmaster serve --stop").contains("disk/shop"));
+    for command in COMMANDS.into_iter().filter(|command| *command != "serve --stop") {
         hosts.attempt(0, &format!("cd shop; packmaster {command}")).expect_err(command);
     }
     // Where nothing points to a cluster, the only one is found. A port names it anywhere.
