@@ -2,6 +2,8 @@
 
 use std::assert_matches;
 
+use packmaster_core::admin::model::DataSafety;
+
 use super::ways_back::{follow_advice, rescue, under_load};
 use super::*;
 
@@ -9,7 +11,7 @@ fn wait_alone(cluster: &Cluster, alone: usize) {
     cluster.wait_for("one node to continue alone", |cluster| {
         let status = cluster.try_status_of(alone).ok()?;
         let is_master = status.master.as_ref() == Some(&cluster.nodes[alone].name);
-        (is_master && status.summary.contains("no second copy") && status.survives_failures == 0)
+        (is_master && status.grounds.data == DataSafety::OneCopy && status.survives_failures == 0)
             .then_some(())
     });
 }
