@@ -12,6 +12,7 @@ use anyhow::Result;
 use indicatif::ProgressBar;
 use packmaster_core::shelf::{Scan, ScanItem, ScanResult, ScanStepResult};
 use packmaster_core::storage::DiskFile;
+use packmaster_server::disk::HashBehind;
 use packmaster_server::errln;
 use packmaster_server::report::ReportOption;
 use past::PointInTime;
@@ -176,7 +177,8 @@ fn scan_up_to(
     bar: &ProgressBar,
     visit: &mut dyn FnMut(ScanItem<'_>),
 ) -> Result<(Scan, ScanResult)> {
-    let mut scan = Scan::new(file.clone(), None)?.at_moment(at.requested_moment());
+    let scan = Scan::new(file.clone(), None)?.hashed_by(HashBehind::start());
+    let mut scan = scan.at_moment(at.requested_moment());
     bar.set_length(scan.position().1);
     let end = loop {
         match scan.step(PROGRESS_STEP_BYTES, visit)? {

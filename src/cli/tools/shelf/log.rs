@@ -1,11 +1,13 @@
 //! `packmaster shelf log`: lists the transactions of a file, optionally only some of them.
 
 use std::collections::VecDeque;
-use std::io::Write;
+use std::fmt::Display;
+use std::io::{self, IsTerminal, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Result, bail};
+use indicatif::ProgressBar;
 use packmaster_core::admin::exact_rfc3339;
 use packmaster_core::shelf::{ScanItem, TornTail, TransactionKind, TxMeta, TxRecordLocation};
 use packmaster_core::storage::DiskFile;
@@ -16,10 +18,21 @@ use serde::Serialize;
 use super::past::{PointInTime, class_name, parse_oid};
 use super::{OutputFormat, progress_bar, scan_up_to};
 use crate::tools::moments::parse_time_us;
-use crate::tools::{borderless_table, open_read_only};
+use crate::tools::open_read_only;
 
 /// Bytes that are read of a record to find its class.
 const CLASS_NAME_READ_BYTES: u64 = 512;
+const PRINT_BYTES: usize = 64 << 10;
+/// The titles and widths of the columns. The widths are fixed, so that no row waits for the later ones.
+const COLUMNS: [(&str, usize); 7] = [
+    ("SEQ", 10),
+    ("EPOCH", 5),
+    ("KIND", 11),
+    ("TIME", 27),
+    ("OBJECTS", 7),
+    ("BYTES", 10),
+    ("CHAIN", 0),
+];
 
 #[derive(Debug, Default, clap::Args)]
 pub struct Args {
@@ -121,25 +134,60 @@ impl TransactionRow {
         Self { kind, object_count: objects as u64, offset, bytes, ..Self::default() }
     }
 
-    fn table_cells(&self) -> [String; 7] {
-        let number = |number: Option<u64>| number.map_or("-".to_owned(), |n| n.to_string());
-        let text = |text: &Option<String>| text.clone().unwrap_or_else(|| "-".to_owned());
-        let kind = match self.seal_generation {
-            Some(generation) => format!("{} {generation}", self.kind),
-            None => self.kind.clone(),
-        };
-        let objects = self.object_count.to_string();
-        let bytes = self.bytes.to_string();
-        let time = text(&self.time);
-        [number(self.seq), number(self.epoch), kind, time, objects, bytes, text(&self.chain_hash)]
+    /// Appends this row as a line.
+    fn append_to(&self, text: &mut Vec<u8>, output: OutputFormat) -> io::Result<()> {
+        if output == OutputFormat::Json {
+            serde_json::to_writer(&mut *text, self)?;
+            return writeln!(text);
+        }
+        let seal = self.seal_generation.map(|generation| format!("{} {generation}", self.kind));
+        let cells: [&dyn Display; _] = [
+            or_dash(&self.seq),
+            or_dash(&self.epoch),
+            seal.as_ref().unwrap_or(&self.kind),
+            or_dash(&self.time),
+            &self.object_count,
+            &self.bytes,
+            or_dash(&self.chain_hash),
+        ];
+        append_table_line(text, cells)
     }
 }
 
+fn or_dash(value: &Option<impl Display>) -> &dyn Display {
+    value.as_ref().map_or(&"-", |value| value)
+}
+
+/// All cells are ASCII, so their bytes are their width.
+fn append_table_line(text: &mut Vec<u8>, cells: [&dyn Display; COLUMNS.len()]) -> io::Result<()> {
+    let mut column_start = text.len();
+    for (cell, (_, width)) in cells.into_iter().zip(COLUMNS) {
+        text.resize(column_start.max(text.len()) + 1, b' ');
+        write!(text, "{cell}")?;
+        column_start += width + 2;
+    }
+    writeln!(text)
+}
+
 pub fn list_transactions(args: &Args) -> Result<()> {
-    let limit = args.limit.unwrap_or(usize::MAX);
     let file = open_read_only(&args.file)?;
-    let mut rows = VecDeque::new();
-    let scanned = scan_up_to(&file, &PointInTime::default(), &progress_bar(), &mut |found| {
+    let (mut out, mut text, mut newest) = (buffered_stdout(), Vec::new(), VecDeque::new());
+    if args.output == OutputFormat::Table {
+        append_table_line(&mut text, COLUMNS.each_ref().map(|(title, _)| title as &dyn Display))?;
+    }
+    let mut printed = Ok(());
+    let mut print = |row: &TransactionRow| {
+        row.append_to(&mut text, args.output)?;
+        if text.len() >= PRINT_BYTES {
+            out.write_all(&text)?;
+            text.clear();
+        }
+        io::Result::Ok(())
+    };
+    // The rows would run through the bar.
+    let prints_to_terminal = args.limit.is_none() && io::stdout().is_terminal();
+    let bar = if prints_to_terminal { ProgressBar::hidden() } else { progress_bar() };
+    let scanned = scan_up_to(&file, &PointInTime::default(), &bar, &mut |found| {
         let (row, meta, records) = match &found {
             ScanItem::Base { .. } => return,
             ScanItem::Plain { offset, bytes, records } => {
@@ -155,39 +203,26 @@ pub fn list_transactions(args: &Args) -> Result<()> {
             }
         };
         let is_in_period = args.matches_time_filter(meta);
-        if is_in_period && args.matches_object_filters(&file, row.offset, records) {
-            rows.push_back(row);
+        if !is_in_period || !args.matches_object_filters(&file, row.offset, records) {
+            return;
         }
-        if rows.len() > limit {
-            rows.pop_front();
+        if let Some(limit) = args.limit {
+            newest.push_back(row);
+            newest.drain(..newest.len().saturating_sub(limit));
+        } else if printed.is_ok() {
+            printed = print(&row);
         }
     });
-    print_transaction_rows(&rows, args.output)?;
+    printed?;
+    newest.iter().try_for_each(print)?;
+    out.write_all(&text)?;
+    out.flush()?;
     // Everything that could be read is shown before an error.
     let (_, end) = scanned?;
     if let Some(TornTail { offset, len }) = end.torn {
         bail!("the file ends with an incomplete transaction: {len} bytes from offset {offset} on");
     }
     Ok(())
-}
-
-fn print_transaction_rows(rows: &VecDeque<TransactionRow>, output: OutputFormat) -> Result<()> {
-    let mut out = buffered_stdout();
-    match output {
-        OutputFormat::Json => {
-            for row in rows {
-                let line = serde_json::to_string(row).context("write a row as JSON")?;
-                writeln!(out, "{line}")?;
-            }
-        }
-        OutputFormat::Table => {
-            let mut table =
-                borderless_table(["SEQ", "EPOCH", "KIND", "TIME", "OBJECTS", "BYTES", "CHAIN"]);
-            table.add_rows(rows.iter().map(TransactionRow::table_cells));
-            writeln!(out, "{}", table.trim_fmt())?;
-        }
-    }
-    Ok(out.flush()?)
 }
 
 #[cfg(test)]
@@ -204,6 +239,24 @@ mod tests {
         let row = serde_json::to_string(&TransactionRow::for_stock_transaction(40, 8, 0))?;
         assert_eq!(row, r#"{"kind":"plain","objects":0,"offset":40,"bytes":8}"#);
         assert_eq!(exact_rfc3339(1_700_000_000_000_000).as_deref(), Some("2023-11-14T22:13:20Z"));
+        Ok(())
+    }
+
+    #[test]
+    fn cells_stand_below_their_titles_and_a_long_one_keeps_a_space() -> Result<()> {
+        let mut text = Vec::new();
+        append_table_line(&mut text, COLUMNS.each_ref().map(|(title, _)| title as &dyn Display))?;
+        for seq in [None, Some(u64::MAX)] {
+            let row = TransactionRow { seq, ..TransactionRow::for_stock_transaction(40, 88, 3) };
+            row.append_to(&mut text, OutputFormat::Table)?;
+        }
+        let text = String::from_utf8(text)?;
+        let [titles, short, long] = Vec::from_iter(text.lines())[..] else { panic!("{text}") };
+        assert_eq!(
+            (short.find("plain"), short.find("88")),
+            (titles.find("KIND"), titles.find("BYTES"))
+        );
+        assert_eq!(long.split_whitespace().count(), COLUMNS.len(), "{long}");
         Ok(())
     }
 
