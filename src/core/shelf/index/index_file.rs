@@ -108,7 +108,14 @@ pub(in crate::shelf) fn write(
     let (start, directory, bytes) = written?;
     disk.rename(UNFINISHED_INDEX_NAME, INDEX)?;
     disk.sync_dir()?;
-    let places = SavedRecordOffsets { covered_tip: tip, oids, index_file, start, directory };
+    let places = SavedRecordOffsets {
+        covered_tip: tip,
+        oids,
+        index_file,
+        start,
+        directory,
+        last_page: Default::default(),
+    };
     let saved = SavedIndexExtent { tip, bytes };
     Ok(NewlySavedIndex { saved, record_offsets: Some(Arc::new(places)) })
 }
@@ -207,7 +214,14 @@ pub(in crate::shelf) fn read(
     let recent: RecentChains = recent.collect::<Option<_>>()?;
     let (last, chain) = *recent.back().unwrap_or(&seal);
     let tip = Tip { epoch: last.epoch, seq: last.seq, offset: end, chain };
-    let places = SavedRecordOffsets { covered_tip: tip, oids, index_file, start, directory };
+    let places = SavedRecordOffsets {
+        covered_tip: tip,
+        oids,
+        index_file,
+        start,
+        directory,
+        last_page: Default::default(),
+    };
     let object_index = ObjectIndex::restored(places, used, garbage);
     (tip.seq.0.checked_sub(info.cut.0) == Some(ends.len() as u64 - 1)).then(|| IndexFileContents {
         covered_tip_and_size: SavedIndexExtent { tip, bytes },

@@ -135,7 +135,7 @@ impl OidMap {
             OidMapPage::Full(at) => std::mem::take(&mut self.dense_pages[*at][usize::from(low)]),
         };
         if let OidMapPage::Full(at) = *page
-            && occupied_slots(&self.dense_pages[at]).nth(SPARSE_PAGE_OBJECTS_MAX / 2).is_none()
+            && is_sparse(&self.dense_pages[at], low)
         {
             let slots = std::mem::replace(&mut self.dense_pages[at], [0; OIDS_PER_PAGE]);
             *page = OidMapPage::Few(occupied_slots(&slots).collect());
@@ -199,6 +199,13 @@ impl OidMap {
 }
 
 /// The low byte and the offset of each oid in a full page, ascending.
+/// Counts from the slot `from` on. When oids are removed in ascending order, the occupied slots come right after it.
+fn is_sparse(page: &[u64; OIDS_PER_PAGE], from: u8) -> bool {
+    let (before, after) = page.split_at(usize::from(from));
+    let mut occupied = after.iter().chain(before).filter(|offset| **offset != 0);
+    occupied.nth(SPARSE_PAGE_OBJECTS_MAX / 2).is_none()
+}
+
 fn occupied_slots(page: &[u64; OIDS_PER_PAGE]) -> impl DoubleEndedIterator<Item = (u8, u64)> {
     (0..=u8::MAX).zip(page.iter().copied()).filter(|(_, offset)| *offset != 0)
 }

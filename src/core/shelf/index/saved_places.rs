@@ -5,7 +5,7 @@
 //! of all these oids, and the first oid and the checksum of each page.
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use roaring::RoaringTreemap;
 
@@ -40,6 +40,8 @@ pub struct SavedRecordOffsets {
     pub(in crate::shelf) index_file: Arc<dyn DiskFile>,
     pub(in crate::shelf) start: u64,
     pub(super) directory: PageOidsAndChecksums,
+    /// The page that was read last, with its number. Objects that are loaded in a row usually share a page.
+    pub(super) last_page: Mutex<Option<(usize, Page)>>,
 }
 
 impl SavedRecordOffsets {
@@ -49,10 +51,23 @@ impl SavedRecordOffsets {
         oid: Oid,
         wait: MayWaitForDisk,
     ) -> Result<u64, DiskError> {
-        let page = self.read_page(self.page_number_of(oid), wait)?;
-        let offset = parse_oid_runs(&page).find_map(|(first, offsets)| {
-            offsets.get(usize::try_from(oid.0.checked_sub(first)?).ok()?).copied()
-        });
+        let find = |page: &Page| {
+            parse_oid_runs(page).find_map(|(first, offsets)| {
+                offsets.get(usize::try_from(oid.0.checked_sub(first)?).ok()?).copied()
+            })
+        };
+        let last_page = || self.last_page.lock().unwrap_or_else(PoisonError::into_inner);
+        let number = self.page_number_of(oid);
+        let mut offset = last_page()
+            .as_ref()
+            .filter(|(last, _)| *last == number)
+            .and_then(|(_, page)| find(page));
+        if offset.is_none() {
+            // No lock is held while the disk is waited for.
+            let page = self.read_page(number, wait)?;
+            offset = find(&page);
+            *last_page() = Some((number, page));
+        }
         offset.map(u64::from_be_bytes).ok_or_else(|| index_read_error(&"an object is missing"))
     }
 
