@@ -141,12 +141,13 @@ impl<S: Read + Write> DurusClient<S> {
         self.read_load_response()
     }
 
-    fn send_load_requests(&mut self, oids: &[u64]) -> io::Result<()> {
+    /// The answers must be read with `read_load_response`, in this order.
+    pub fn send_load_requests(&mut self, oids: &[u64]) -> io::Result<()> {
         let request = |oid: &u64| b"L".iter().copied().chain(oid.to_be_bytes());
         self.write_and_flush(&Vec::from_iter(oids.iter().flat_map(request)))
     }
 
-    fn read_load_response(&mut self) -> io::Result<LoadResponse<'_>> {
+    pub fn read_load_response(&mut self) -> io::Result<LoadResponse<'_>> {
         match self.read_answer::<1>()? {
             [b'O'] => {
                 let len = self.read_u32()?;

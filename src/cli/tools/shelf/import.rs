@@ -5,9 +5,9 @@
 //! and files of Durus 3.7 and older (DFS20), are read directly. In all cases the objects are written as stock Durus
 //! would pack them, byte for byte.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::fs::File;
-use std::io::{self, BufReader, Read};
+use std::io::{BufReader, Read};
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -33,6 +33,7 @@ mod dfs20;
 mod sqlite;
 
 const SQLITE_MAGIC: &[u8; 6] = b"SQLite";
+/// Two requests fit into the buffers of a socket, so a server that waits to send its answers blocks no request.
 const OBJECTS_PER_LOAD_REQUEST: usize = 500;
 /// Length of a transaction in the intermediate file, in bytes.
 const STAGING_TRANSACTION_BYTES: usize = 1 << 20;
@@ -108,26 +109,27 @@ fn copy_objects_from_server(client: &mut DurusClient, to: &mut ImportStagingFile
     loop {
         let mut is_changed = false;
         let mut gone = BTreeSet::new();
-        while !todo.is_empty() {
-            let batch: Vec<u64> =
-                std::iter::from_fn(|| todo.pop_first()).take(OBJECTS_PER_LOAD_REQUEST).collect();
-            client.load_pipelined(&batch, |oid, answer| {
-                match answer {
-                    LoadResponse::Invalid => is_changed = true,
-                    // The object may have been packed away. Then the objects that referred to it have changed.
-                    LoadResponse::Missing => _ = gone.insert(oid),
-                    LoadResponse::Record(record) => {
-                        to.append_object(oid, record).map_err(io::Error::other)?;
-                        let refs = refs(record).map_err(io::Error::other)?;
-                        for Oid(oid) in refs {
-                            if seen.insert(oid) {
-                                todo.insert(oid);
-                            }
-                        }
-                    }
+        let mut asked = VecDeque::new();
+        loop {
+            // The server works on the next request while the answers to this one are stored.
+            if asked.len() <= OBJECTS_PER_LOAD_REQUEST
+                && (asked.is_empty() || todo.len() >= OBJECTS_PER_LOAD_REQUEST)
+            {
+                let next = std::iter::from_fn(|| todo.pop_first()).take(OBJECTS_PER_LOAD_REQUEST);
+                let batch = Vec::from_iter(next);
+                client.send_load_requests(&batch)?;
+                asked.extend(batch);
+            }
+            let Some(oid) = asked.pop_front() else { break };
+            match client.read_load_response()? {
+                LoadResponse::Invalid => is_changed = true,
+                // The object may have been packed away. Then the objects that referred to it have changed.
+                LoadResponse::Missing => _ = gone.insert(oid),
+                LoadResponse::Record(record) => {
+                    to.append_object(oid, record)?;
+                    todo.extend(refs(record)?.map(|Oid(oid)| oid).filter(|oid| seen.insert(*oid)));
                 }
-                Ok(())
-            })?;
+            }
         }
         if !is_changed && gone.is_subset(&missing) {
             return Ok(());
