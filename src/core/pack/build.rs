@@ -13,6 +13,7 @@ use std::sync::Arc;
 use roaring::RoaringTreemap;
 
 use super::blocks::BlockHasher;
+use super::layout::ObjectLocations;
 use super::output::PackOutputWriter;
 use super::read_back::{BaseReadBack, Expected};
 use super::rechain::RechainPass;
@@ -173,10 +174,15 @@ impl BuildBaseJob {
         }
     }
 
-    /// Like `whole`, but writes a plain file, byte for byte as stock Durus 4.3 packs. The base hash covers the whole
-    /// file.
+    /// Like `whole`, but writes a plain file, byte for byte as stock Durus 4.3 packs. It has no base hash.
     pub fn plain(file: String, to: String) -> BuildBaseJob {
         BuildBaseJob { writes_seal: false, ..BuildBaseJob::whole(file, to) }
+    }
+
+    /// Like `plain`, for a file that was scanned already.
+    pub fn plain_of(objects: ObjectLocations, to: String) -> BuildBaseJob {
+        let stage = BuildStage::Read(Box::new(objects.into_finished_scan()));
+        BuildBaseJob { writes_seal: false, ..BuildBaseJob::starting_with(stage, to) }
     }
 
     pub(super) fn bytes_read_and_written(&self) -> u64 {
@@ -449,6 +455,7 @@ impl BuildBaseJob {
         };
         let file = base.output.file.clone();
         let read_back = BaseReadBack::new(file, base.output.end(), self.hash_block_bytes, expected);
+        let read_back = if self.writes_seal { read_back } else { read_back.without_hash() };
         self.stage = BuildStage::Hash(base, Box::new(read_back));
         Ok(900)
     }

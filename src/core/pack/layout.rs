@@ -10,7 +10,9 @@ use std::sync::Arc;
 use roaring::RoaringTreemap;
 
 use super::JobError;
-use super::walk::{IndexedRecordReader, ReachabilityWalk, for_each_record, index_record_offsets};
+use super::walk::{
+    IndexBuildingScan, IndexedRecordReader, ReachabilityWalk, for_each_record, index_record_offsets,
+};
 use crate::shelf::{
     Moment, OffsetMap, OidMap, Scan, ScanItem, ScanResumePoint, ScanStepResult, refs,
 };
@@ -66,6 +68,10 @@ impl ObjectLocations {
     /// The end of the last transaction that was read.
     pub fn reached(&self) -> &ScanResumePoint {
         &self.resume_point
+    }
+
+    pub(super) fn into_finished_scan(self) -> IndexBuildingScan {
+        IndexBuildingScan::finished(self.file, &self.resume_point, self.record_offsets)
     }
 
     /// All objects, ascending.

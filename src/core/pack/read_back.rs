@@ -27,7 +27,8 @@ pub(super) enum Expected {
 pub(super) struct BaseReadBack {
     reader: Reader,
     hashed_bytes: u64,
-    file_hasher: Sha1,
+    /// None for a plain file, which has no seal.
+    file_hasher: Option<Sha1>,
     block_hasher: Option<BlockHasher>,
     expected: Expected,
     head: Vec<u8>,
@@ -45,12 +46,17 @@ impl BaseReadBack {
         BaseReadBack {
             reader: Reader::new(file, len),
             hashed_bytes: 0,
-            file_hasher: Sha1::new(),
+            file_hasher: Some(Sha1::new()),
             block_hasher: block_bytes.map(BlockHasher::new),
             expected,
             head: Vec::new(),
             checksum: RunningChecksum::new(),
         }
+    }
+
+    /// The result is then a hash of zeros.
+    pub fn without_hash(self) -> BaseReadBack {
+        BaseReadBack { file_hasher: None, ..self }
     }
 
     pub fn hashed_and_total_bytes(&self) -> (u64, u64) {
@@ -67,7 +73,7 @@ impl BaseReadBack {
             self.checksum.push(rest);
         }
         let mut hash_blocks = || self.block_hasher.iter_mut().for_each(|blocks| blocks.push(bytes));
-        let mut hash_file = || self.file_hasher.update(bytes);
+        let mut hash_file = || self.file_hasher.iter_mut().for_each(|file| file.update(bytes));
         match run_both {
             Some(run_both) => run_both(&mut hash_blocks, &mut hash_file),
             None => {
@@ -81,7 +87,7 @@ impl BaseReadBack {
 
     /// The hashes of the file and of its blocks, if the file is as expected.
     pub fn finish(self) -> Result<(Chain, Option<BlockHasher>), JobError> {
-        let hash = Chain(self.file_hasher.finalize().into());
+        let hash = self.file_hasher.map_or_default(|file| Chain(file.finalize().into()));
         let is_right = match self.expected {
             Expected::Checksum { head, checksum } => {
                 (self.head == head && self.checksum.value() == checksum) || mutant!(BaseUnchecked)

@@ -9,7 +9,7 @@ use roaring::RoaringTreemap;
 use super::skip_damage::{DamageSkippingScan, UnverifiableByteRanges};
 use super::{JobError, STEP_BYTES};
 use crate::shelf::{
-    self, DamageMap, OidMap, Scan, ScanItem, ScanStepResult, ShelfError, TornTail,
+    self, DamageMap, OidMap, Scan, ScanItem, ScanResumePoint, ScanStepResult, ShelfError, TornTail,
     TxRecordLocation, read_be_u64_at,
 };
 use crate::storage::{Disk, DiskFile};
@@ -83,6 +83,16 @@ impl IndexBuildingScan {
         let mut scan = damage_scan.new_scan_after_damage()?;
         scan.go_on(Some(until))?;
         Ok(IndexBuildingScan::from_scan(scan, Some(until), Some(damage_scan)))
+    }
+
+    /// Takes over the index of a scan that has `reached` this point, and reads no further.
+    pub fn finished(
+        file: Arc<dyn DiskFile>,
+        reached: &ScanResumePoint,
+        record_offsets: OidMap,
+    ) -> IndexBuildingScan {
+        let scan = Scan::resume_from(file, reached.end, reached);
+        IndexBuildingScan { record_offsets, ..IndexBuildingScan::from_scan(scan, None, None) }
     }
 
     fn from_scan(

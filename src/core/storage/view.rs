@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use super::{Disk, DiskError, DiskFile, DiskVerb};
+use super::{DiskError, DiskFile, DiskVerb};
 
 /// The operations that are needed to read something like a file.
 pub trait ReadableFile: Send + Sync {
@@ -81,54 +81,12 @@ impl ReadableFile for FilePrefix {
     }
 }
 
-/// A disk with one additional file for reading, so that a job can read in one place and write in another.
-pub struct DiskWithExtraFile<'a> {
-    /// The disk that has all other files and receives the writes.
-    pub disk: &'a dyn Disk,
-    /// The name under which `file` appears.
-    pub name: &'a str,
-    /// The additional file, which may be on another disk.
-    pub file: Arc<dyn DiskFile>,
-}
-
-impl Disk for DiskWithExtraFile<'_> {
-    fn open(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError> {
-        if name == self.name { Ok(self.file.clone()) } else { self.disk.open(name) }
-    }
-    fn create(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError> {
-        self.disk.create(name)
-    }
-    fn exists(&self, name: &str) -> Result<bool, DiskError> {
-        if name == self.name { Ok(true) } else { self.disk.exists(name) }
-    }
-    fn rename(&self, from: &str, to: &str) -> Result<(), DiskError> {
-        self.disk.rename(from, to)
-    }
-    fn remove(&self, name: &str) -> Result<(), DiskError> {
-        self.disk.remove(name)
-    }
-    fn list(&self) -> Result<Vec<String>, DiskError> {
-        self.disk.list()
-    }
-    fn sync_dir(&self) -> Result<(), DiskError> {
-        self.disk.sync_dir()
-    }
-    fn set_link(&self, name: &str, target: &str) -> Result<(), DiskError> {
-        self.disk.set_link(name, target)
-    }
-    fn read_link(&self, name: &str) -> Result<Option<String>, DiskError> {
-        self.disk.read_link(name)
-    }
-    fn free_bytes(&self) -> Result<u64, DiskError> {
-        self.disk.free_bytes()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::assert_matches;
 
     use super::*;
+    use crate::storage::Disk;
     use crate::storage::mem::MemDisk;
 
     #[test]
@@ -142,8 +100,5 @@ mod tests {
         assert_eq!((&read, part.len().unwrap()), (b"0123", 4));
         assert_matches!(part.read_at(1, &mut read), Err(DiskError::Short { .. }));
         assert!(part.write_at(0, b"x").is_err() && part.truncate(1).is_err());
-        let disk = DiskWithExtraFile { disk: &disk, name: "seen", file: part };
-        assert_eq!(disk.open("seen").unwrap().len().unwrap(), 4);
-        assert_eq!(disk.open("f").unwrap().len().unwrap(), 10);
     }
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use anyhow::{Context, ensure};
 use packmaster_cli::tools::shelf::export;
 use packmaster_cli::tools::shelf::import;
+use packmaster_core::pack::layout::ObjectLocations;
 use packmaster_core::shelf;
 use packmaster_core::storage::mem::MemDisk;
 use packmaster_core::storage::{CHECK_BLOCK, Disk, DiskFile};
@@ -45,7 +46,10 @@ fn file_of(bytes: &[u8]) -> anyhow::Result<Arc<dyn DiskFile>> {
 }
 
 fn exported(bytes: Vec<u8>) -> Arc<Tool> {
-    Arc::new(move |disk| export::write(&file_of(&bytes)?, disk, SITE).map(|_| ()))
+    Arc::new(move |disk| {
+        let objects = ObjectLocations::of(file_of(&bytes)?, None, &mut |_, _| {})?;
+        export::write(objects, disk, SITE).map(|_| ())
+    })
 }
 
 /// Imports a file of Durus 3.7 with two objects, its index, and nothing after the index.

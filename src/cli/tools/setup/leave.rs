@@ -15,10 +15,11 @@ use packmaster_core::admin::model::words::NodeRole;
 use packmaster_core::datadir::rescue::known_state;
 use packmaster_core::storage::lost_end;
 use packmaster_core::storage::task::CURRENT;
-use packmaster_core::storage::view::FilePrefix;
+use packmaster_core::types::Chain;
 use packmaster_proto::admin::RemoveMember;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_server::disk::durable;
+use packmaster_server::disk::last::LastTransaction;
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::enrolment::database_mark::DatabaseMark;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
@@ -30,6 +31,7 @@ use packmaster_server::node::datadir::last_commit::lacks_last_commit_of;
 use packmaster_server::report::ReportOption;
 use packmaster_server::system::{user_name, with_suffix};
 use packmaster_server::{errln, outln};
+use tempfile::TempPath;
 
 use super::leftovers::Leftovers;
 use super::{
@@ -103,9 +105,10 @@ fn dissolve_cluster_and_export(home: EnrolmentDirectory, file: PathBuf, args: &A
     tempfile::tempfile_in(split_dir_and_name(&file)?.0)
         .with_context(|| format!("cannot write {}: name another file", file.display()))?;
     let mut leftovers = Leftovers::load_saved(&home);
+    let mut trial = None;
     if let Some(node) = host::running_in(&home) {
         check_may_remove_members(&node, args.yes)?;
-        run_trial_export(&home, &file)?;
+        trial = Some(run_trial_export(&home, &file)?);
         leftovers.update_from_node_status(&node);
         leftovers.save(&home)?;
         remove_other_members(&node)?;
@@ -120,7 +123,10 @@ fn dissolve_cluster_and_export(home: EnrolmentDirectory, file: PathBuf, args: &A
          command, or run `packmaster leave` on another host",
         raw.node
     );
-    let (new, described) = export_beside(&home, &file)?;
+    let Export { file: new, described, .. } = match trial.filter(|trial| trial.is_current(&home)) {
+        Some(trial) => trial,
+        None => export_beside(&home, &file)?,
+    };
     // The stock server will run as the user who ran it before, or else as the node's user.
     let imported = imported.and_then(|original| original.metadata());
     let has_stock_owner = imported.is_some();
@@ -204,25 +210,51 @@ fn other_members(node: &RunningNode) -> Vec<&NodeStatus> {
     node.status.nodes.iter().filter(|other| other.name != node.status.answered_by).collect()
 }
 
-/// Writes the file once while the cluster still runs, so that whatever can fail does so now.
-fn run_trial_export(home: &EnrolmentDirectory, file: &Path) -> Result<()> {
-    let why = || {
-        format!(
-            "the cluster continues to run, since its data cannot be exported to {}",
-            file.display()
-        )
-    };
-    Ok(std::fs::remove_file(export_beside(home, file).with_context(why)?.0)?)
+/// A verified export beside the wanted file. It is deleted unless it gets that name.
+struct Export {
+    file: TempPath,
+    /// For people.
+    described: String,
+    /// Of the newest transaction in it.
+    chain: Option<Chain>,
 }
 
-/// Returns the path of a verified export beside `file`, and its description.
-fn export_beside(home: &EnrolmentDirectory, file: &Path) -> Result<(PathBuf, String)> {
-    let new = with_suffix(file, ".trial");
+impl Export {
+    /// Whether the node's file still ends with the same transaction.
+    fn is_current(&self, home: &EnrolmentDirectory) -> bool {
+        let last = || {
+            let file = open_read_only(&home.path().join(CURRENT)).ok()?;
+            LastTransaction::read(file.len().ok()?, |at, buf| file.read_at(at, buf)).ok()?
+        };
+        last().is_some_and(|last| Some(last.chain) == self.chain)
+    }
+}
+
+/// Writes the file while the cluster still runs, so that whatever can fail does so now.
+fn run_trial_export(home: &EnrolmentDirectory, file: &Path) -> Result<Export> {
+    export_beside(home, file).with_context(|| {
+        let file = file.display();
+        format!("the cluster continues to run, since its data cannot be exported to {file}")
+    })
+}
+
+/// Also verifies the chain of the node's file.
+fn export_beside(home: &EnrolmentDirectory, file: &Path) -> Result<Export> {
+    let file = TempPath::try_from_path(with_suffix(file, ".trial"))?;
     // An interrupted command may have left that file behind.
-    let _ = std::fs::remove_file(&new);
-    let described = export_and_verify(&home.path().join(CURRENT), &new)
-        .inspect_err(|_| _ = std::fs::remove_file(&new))?;
-    Ok((new, described))
+    let _ = std::fs::remove_file(&file);
+    let objects = past::locate_objects_as_of(&home.path().join(CURRENT), &PointInTime::default())?;
+    let (state, chain) = (past::describe(&objects), objects.reached().chain());
+    let (directory, name) = split_dir_and_name(&file)?;
+    let disk = PosixDisk::new(directory).for_copies().writing_behind();
+    let length = if objects.oids().next().is_some() {
+        export::write(objects, &disk, name)?.base_len
+    } else {
+        export::write_empty(&disk, name)?
+    };
+    verify::verify_named_file(&PosixDisk::read_only(directory), name)?;
+    let described = format!("all commits up to {state} ({})", HumanBytes(length));
+    Ok(Export { file, described, chain })
 }
 
 fn check_may_remove_members(node: &RunningNode, is_confirmed: bool) -> Result<()> {
@@ -278,19 +310,4 @@ fn remove_other_members(node: &RunningNode) -> Result<()> {
         errln!("{} is removed", other.name);
     }
     Ok(())
-}
-
-/// Exports `source` to `file`, verifying the chain of the source. Returns a description of the new file, for people.
-fn export_and_verify(source: &Path, file: &Path) -> Result<String> {
-    let objects = past::locate_objects_as_of(source, &PointInTime::default())?;
-    let (directory, name) = split_dir_and_name(file)?;
-    let disk = PosixDisk::new(directory).for_copies().writing_behind();
-    let committed = FilePrefix::of(open_read_only(source)?, objects.reached().end);
-    let length = if objects.oids().next().is_some() {
-        export::write(&committed, &disk, name)?.base_len
-    } else {
-        export::write_empty(&disk, name)?
-    };
-    verify::verify_named_file(&PosixDisk::read_only(directory), name)?;
-    Ok(format!("all commits up to {} ({})", past::describe(&objects), HumanBytes(length)))
 }

@@ -4,24 +4,20 @@
 //! storage of Durus 4, which has no place for the reserved oid of those records. A server may be using the source.
 
 use std::path::PathBuf;
-use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
 use indicatif::{HumanBytes, ProgressBar};
+use packmaster_core::pack::layout::ObjectLocations;
 use packmaster_core::pack::{BuildBaseJob, FinishedBase, Job, JobOutcome, JobStepResult};
 use packmaster_core::replica::partial_file_name;
 use packmaster_core::shelf::empty_base;
-use packmaster_core::storage::view::{DiskWithExtraFile, FilePrefix};
-use packmaster_core::storage::{Disk, DiskFile};
+use packmaster_core::storage::Disk;
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::outln;
 
 use super::past::{self, PointInTime};
 use crate::tools::destination::check_new_file_path;
-use crate::tools::{bar_style, open_read_only, split_dir_and_name};
-
-/// Name of the source while it is read. No file can have this name.
-const SOURCE_PLACEHOLDER_NAME: &str = "";
+use crate::tools::{bar_style, split_dir_and_name};
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -37,24 +33,21 @@ pub fn export(args: &Args) -> Result<()> {
     let (dir, name) = split_dir_and_name(&args.dest)?;
     let dest = args.dest.display();
     let objects = past::locate_objects_as_of(&args.file, &args.at)?;
-    let file = open_read_only(&args.file)?;
+    let described = past::describe(&objects);
     let disk = PosixDisk::new(dir).for_copies().writing_behind();
-    let built = write(&FilePrefix::of(file, objects.reached().end), &disk, name)
-        .with_context(|| format!("export {}", args.file.display()))?;
+    let built =
+        write(objects, &disk, name).with_context(|| format!("export {}", args.file.display()))?;
     outln!(
-        "{dest}: {}, a plain Durus file of {}; left out {} objects that nothing refers to",
+        "{dest}: {}, a plain Durus file of {described}; left out {} objects that nothing refers to",
         HumanBytes(built.base_len),
-        past::describe(&objects),
         built.removed.len()
     );
     Ok(())
 }
 
-/// Packs `from` into a new plain file. The file gets its name when it is complete and durable.
-pub fn write(from: &Arc<dyn DiskFile>, disk: &dyn Disk, name: &str) -> Result<FinishedBase> {
-    let reading = DiskWithExtraFile { disk, name: SOURCE_PLACEHOLDER_NAME, file: from.clone() };
-    let build = BuildBaseJob::plain(SOURCE_PLACEHOLDER_NAME.to_owned(), partial_file_name(name));
-    build_and_rename(build, &reading, name)
+/// Packs these objects into a new plain file. The file gets its name when it is complete and durable.
+pub fn write(objects: ObjectLocations, disk: &dyn Disk, name: &str) -> Result<FinishedBase> {
+    build_and_rename(BuildBaseJob::plain_of(objects, partial_file_name(name)), disk, name)
 }
 
 /// Writes a plain file without objects, and returns its length. Stock Durus adds the root when it opens the file.
