@@ -2,8 +2,6 @@
 
 use std::assert_matches;
 
-use packmaster_core::admin::model::DataSafety;
-
 use super::ways_back::{follow_advice, rescue, under_load};
 use super::*;
 
@@ -11,8 +9,10 @@ fn wait_alone(cluster: &Cluster, alone: usize) {
     cluster.wait_for("one node to continue alone", |cluster| {
         let status = cluster.try_status_of(alone).ok()?;
         let is_master = status.master.as_ref() == Some(&cluster.nodes[alone].name);
-        (is_master && status.grounds.data == DataSafety::OneCopy && status.survives_failures == 0)
-            .then_some(())
+        let is_alone = ["no second copy", "wait only for the master's disk"]
+            .iter()
+            .any(|words| status.summary.contains(words));
+        (is_master && is_alone && status.survives_failures == 0).then_some(())
     });
 }
 
