@@ -160,8 +160,11 @@ def open_client_port(site: Site) -> None:
 def sandbox(site):
     db1 = site.nodes[0]
     assert sh(db1, 'systemd-analyze verify --man=no /usr/lib/systemd/system/packmaster* 2>&1') == ''
+    # Nodes and proxies must see other processes, to name the programs of their clients.
+    db1.path('/root/policy.json').write_text('{"ProtectProc": {"weight": 0}}')
     for unit in UNITS:
-        exposure = float(re.search(r'Overall exposure level.*: (\S+)', sh(db1, f'systemd-analyze security {unit}'))[1])
+        report = sh(db1, f'systemd-analyze security --security-policy=/root/policy.json {unit}')
+        exposure = float(re.search(r'Overall exposure level.*: (\S+)', report)[1])
         step(f'  {unit}: {exposure}')
         assert exposure < 1.5
     assert (show(db1, 'WatchdogUSec'), show(db1, 'TimeoutStartUSec')) == ('1min', 'infinity')

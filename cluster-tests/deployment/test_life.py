@@ -153,7 +153,10 @@ def sandbox(life):
     packaged = (DEPLOY / 'systemd/packmaster.service').read_text().split('# A node needs its own')[1].split('[Install]')[0]
     settings = {line for line in packaged.splitlines()[1:] if line and line[0] != '#'}
     opened = {'AmbientCapabilities=', 'ProtectHome=yes', 'RemoveIPC=yes'}
-    assert settings - set(root(db2, f'systemctl cat {unit}').splitlines()) == opened
+    # A unit may list these on several lines.
+    families = next(line for line in settings if line.startswith('RestrictAddressFamilies='))
+    assert set(re.findall(r'AF_\w+', root(db2, f'systemctl show -p RestrictAddressFamilies {unit}'))) == set(re.findall(r'AF_\w+', families))
+    assert settings - {families} - set(root(db2, f'systemctl cat {unit}').splitlines()) == opened
     life.sh(db2, 'packmaster ctl config set archive.url /srv/shared/other')
     error = wait_for('the advice', lambda: life.status(db2)['backups']['archive']['error'])
     for host in life.db1, db2, life.db3:
