@@ -121,8 +121,13 @@ fn check_directory_fits_token(home: &EnrolmentDirectory, token: &Token) -> Resul
 }
 
 /// Whether home and token share the CA or the cluster id. A rescue changes the id, and a CA replacement the CA.
+/// Whether this directory trusts the CA that the token names.
+pub fn trusts_ca_of(home: &EnrolmentDirectory, token: &Token) -> bool {
+    TrustBundle::read(&home.tls()).is_ok_and(|bundle| bundle.has_root(&token.authority))
+}
+
 fn is_same_cluster(home: &EnrolmentDirectory, token: &Token) -> Result<bool> {
-    if TrustBundle::read(&home.tls()).is_ok_and(|bundle| bundle.has_root(&token.authority)) {
+    if trusts_ca_of(home, token) {
         return Ok(true);
     }
     if token.cluster_id.is_empty() {

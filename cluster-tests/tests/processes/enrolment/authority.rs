@@ -70,7 +70,7 @@ fn long_run_a_copy_of_the_authority_outlives_the_first_host() {
     });
     let _fourth = hosts.join(2, APP);
     let removed = hosts.type_in(2, "packmaster ctl member remove n1 --wait");
-    assert!(removed.contains("can still issue certificates"), "{removed}");
+    assert!(removed.contains("may still have the CA key"), "{removed}");
     hosts.wait_healthy(APP, 3);
     let listed = format!(
         "openssl crl -in site-n4.packmaster/tls/crl.pem -noout -text | grep -i {}",
@@ -108,7 +108,11 @@ fn long_run_a_lost_authority_is_replaced_while_clients_commit() {
             if trusted().matches("BEGIN").count() == 1 { Ok(()) } else { Err(trusted()) }
         });
     }
-    let _fourth = hosts.join(2, 0);
+    // The directory of n1 is still there, and cannot learn that n1 was removed.
+    let join = hosts.type_in(2, "packmaster invite");
+    hosts.refuses(0, &join, "the cluster has another CA now");
+    let fourth = hosts.start(0, &format!("{join} --data fourth --port 2972"));
+    fourth.wait_for_text("has joined");
     hosts.wait_healthy(0, 3);
     drop(second);
     writers.wait_for_commits();

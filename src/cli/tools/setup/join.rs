@@ -124,6 +124,7 @@ fn join_cluster(args: &Args) -> Result<bool> {
         Some(token) => directory_for_token(token, args)?,
         None => directory_without_token(args.data.as_deref())?,
     };
+    token.iter().try_for_each(|token| joined::refuse_node_of_former_ca(&home, token))?;
     let is_set_up = token.as_ref().is_some_and(|token| joined::needs_no_token(&home, token));
     let token = token.filter(|_| !is_set_up);
     let options = Options::for_directory(&home, args.given_options())?;

@@ -1,19 +1,20 @@
 //! A host that has joined stays that member or proxy, whatever name a new token has. With a second voter, the loss of
 //! this one host would stop the cluster.
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
+use packmaster_core::admin::render::shell::quoted;
 use packmaster_proto::entry::Token;
 use packmaster_server::config::{RawConfig, host_and_port};
 use packmaster_server::enrolment::address::PEER_PORT_OFFSET;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::enrolment::kind::{DirectoryKind, Standing};
 use packmaster_server::enrolment::options::ClientOptions;
-use packmaster_server::enrolment::redeem::{has_redeemed, is_of_cluster};
+use packmaster_server::enrolment::redeem::{has_redeemed, is_of_cluster, trusts_ca_of};
 use packmaster_server::enrolment::token::certified_role;
 use packmaster_server::outln;
 use packmaster_server::proxy::local_proxies;
 
-use super::ports;
+use super::{ports, quoted_path};
 use crate::client::host::{self, Entry, Purpose};
 use crate::client::process;
 
@@ -63,6 +64,22 @@ fn fits(home: &EnrolmentDirectory, clients: &ClientOptions) -> bool {
         None if home.is_node() || clients.addresses.is_empty() => true,
         None => clients.addresses.iter().any(|address| own.contains(address)),
     }
+}
+
+/// Refuses to start a node that has missed the replacement of the CA. It cannot learn whether it is still a member.
+pub(super) fn refuse_node_of_former_ca(home: &EnrolmentDirectory, token: &Token) -> Result<()> {
+    if !home.is_node() || !has_joined(home, token) || trusts_ca_of(home, token) {
+        return Ok(());
+    }
+    let name = home.identity()?.name;
+    ensure!(
+        name == token.name || has_redeemed(home, token),
+        "this host has joined as {name}, in {}, but the cluster has another CA now. If `packmaster status` on a member \
+         lists {name}, get its token there: packmaster invite --name {}\nOtherwise {FOR_A_SECOND}",
+        quoted_path(home.path()),
+        quoted(&name)
+    );
+    Ok(())
 }
 
 /// Whether the directory has all that the token could give it. Says so if the token stays unused.
