@@ -31,6 +31,8 @@ pub struct ClusterView {
     pub heard: BTreeMap<NodeId, LastBeat>,
     /// Members whose connections are closed and whose ports refuse new ones, so their processes are gone.
     pub refused: BTreeSet<NodeId>,
+    /// Members whose heartbeat in `heard` is of a process that has exited, whatever their ports do now.
+    pub ended: BTreeSet<NodeId>,
     /// Members whose ports accept connections, or were not tried yet. They may run, even if nothing is heard from them.
     pub accepting: BTreeSet<NodeId>,
     /// Members that run on a disk unknown to the cluster, and for each whether that disk can replace the known one.
@@ -290,8 +292,8 @@ impl ClusterView {
     /// The newest heartbeat of a member that answers at present.
     pub(crate) fn fresh_beat(&self, id: NodeId) -> Option<&Beat> {
         let heard = self.heard.get(&id)?;
-        let fresh =
-            id == self.own || (heard.age_ms <= self.silence_ms && !self.refused.contains(&id));
+        let is_gone = self.refused.contains(&id) || self.ended.contains(&id);
+        let fresh = id == self.own || (heard.age_ms <= self.silence_ms && !is_gone);
         fresh.then_some(&heard.beat)
     }
 

@@ -26,6 +26,8 @@ pub struct PeerHealthRecord {
     /// When the peer's port last refused a connection, which means that its process is gone. None if the last attempt
     /// to connect was not refused.
     pub connection_refused_at: Option<Now>,
+    /// The same, but it stays after later attempts.
+    last_refusal_at: Option<Now>,
     /// The last attempt to connect found nothing that accepts connections.
     pub is_unreachable: bool,
     /// When anything was last received from the peer; initially the start of this process.
@@ -44,11 +46,17 @@ pub struct PeerHealthRecord {
 }
 
 impl PeerHealthRecord {
-    /// Drops the heartbeat of an exited process when the peer's port accepts a connection. If the port was closed
-    /// before, this is a new process, and what the old process reported need not be true of it.
+    /// Whether the port has been closed since the last heartbeat, so that its sender has exited.
+    pub fn is_beat_of_ended_process(&self) -> bool {
+        let times = self.beat.as_ref().zip(self.last_refusal_at);
+        times.is_some_and(|((_, at), refused)| at.mono_us <= refused.mono_us)
+    }
+
+    /// Drops the heartbeat of an exited process when the peer's port accepts a connection. This is a new process, and
+    /// what the old process reported need not be true of it.
     fn forget_ended_process(&mut self) {
-        let Some(refused) = self.connection_refused_at else { return };
-        if let Some((beat, _)) = self.beat.take_if(|(_, at)| at.mono_us <= refused.mono_us) {
+        let has_ended = self.is_beat_of_ended_process();
+        if let Some((beat, _)) = self.beat.take_if(|_| has_ended) {
             self.ended_process_certificate.clone_from(&beat.report().certificate);
         }
     }
@@ -268,7 +276,7 @@ impl PeerHealthTable {
             peer.forget_ended_process();
             peer.is_connected = true;
             peer.is_unreachable = false;
-            peer.connection_refused_at = None;
+            (peer.connection_refused_at, peer.last_refusal_at) = (None, None);
         }
     }
 
@@ -281,6 +289,7 @@ impl PeerHealthTable {
         peer.is_unreachable = true;
         peer.keepalive_timing = None;
         peer.connection_refused_at = refused.then_some(now);
+        peer.last_refusal_at = peer.connection_refused_at.or(peer.last_refusal_at);
         has_changed
     }
 

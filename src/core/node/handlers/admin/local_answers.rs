@@ -78,6 +78,9 @@ pub fn cluster_view(own: &Beat, cx: &Context) -> ClusterView {
         if health.peer_status(id, view.silence_ms, cx.now) == PeerLiveness::Refused {
             view.refused.insert(id);
         }
+        if peer.is_some_and(|peer| peer.is_beat_of_ended_process()) {
+            view.ended.insert(id);
+        }
         if peer.is_some_and(|peer| !peer.is_unreachable) {
             view.accepting.insert(id);
         }

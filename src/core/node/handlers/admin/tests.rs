@@ -8,10 +8,11 @@ use packmaster_proto::admin::{
 use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::control::{Beat, Seen};
 
-use super::{Success, leader_answers, members, rejection};
+use super::{Success, leader_answers, local_answers, members, rejection};
+use crate::node::state::Context;
 use crate::node::{Action, Input, testing};
 use crate::storage::mem::MemDisk;
-use crate::types::Now;
+use crate::types::{NodeId, Now};
 
 fn at(ms: u64) -> Now {
     Now { mono_us: 1 + ms * 1000, wall_us: 1 + ms * 1000 }
@@ -101,4 +102,22 @@ fn a_refusal_by_an_election_has_a_code() {
     assert_eq!(code_of(Verb::Restore(Restore::default())), RefusalCode::Election);
     let unknown = RemoveMember { node: "n9".into(), ..Default::default() };
     assert_eq!(code_of(Verb::RemoveMember(unknown)), RefusalCode::NoCode);
+}
+
+/// A starting process may reset a connection before it accepts one.
+#[test]
+fn the_heartbeat_of_an_ended_process_never_counts_again() {
+    let peer = NodeId(2);
+    let mut core = testing::first_of_three(Arc::new(MemDisk::default()), at(1));
+    let counts =
+        |cx: &Context| local_answers::cluster_view(&Beat::default(), cx).fresh_beat(peer).is_some();
+    core.cx.peers.health_mut().on_heartbeat(peer, Beat::default(), at(1));
+    assert!(counts(&core.cx));
+    let down = |refused| Input::PeerDown { peer, refused };
+    for input in [down(true), down(false), Input::PeerUp { peer }] {
+        core.step(at(2), input, &mut Vec::new());
+        assert!(!counts(&core.cx));
+    }
+    core.cx.peers.health_mut().on_heartbeat(peer, Beat::default(), at(3));
+    assert!(counts(&core.cx));
 }
