@@ -56,21 +56,50 @@ pub fn import_with_index_threshold(
     if has_data_file(disk)? {
         return Ok(None);
     }
-    let copied = copy_and_seal(disk, source, len).map_err(|error| match error {
-        ImportError::Disk(error) => ImportError::Disk(disk_space::note_if_full(disk, error, len)),
-        other => other,
-    });
-    if copied.is_err() {
-        // The partial copy would be in the way of the next attempt.
-        let _ = disk.remove(IMPORTED);
+    UnnamedCopy::make(disk, source, len)?.name_with_index_threshold(disk, index_bytes_min).map(Some)
+}
+
+/// A sealed and durable copy that does not count as data yet.
+pub struct UnnamedCopy(VerifiedFile);
+
+impl UnnamedCopy {
+    /// The first step of an import, for a directory without a data file.
+    pub fn make(
+        disk: &dyn Disk,
+        source: &mut dyn Read,
+        len: u64,
+    ) -> Result<UnnamedCopy, ImportError> {
+        let copied = copy_and_seal(disk, source, len).map_err(|error| match error {
+            ImportError::Disk(error) => {
+                ImportError::Disk(disk_space::note_if_full(disk, error, len))
+            }
+            other => other,
+        });
+        copied.map(UnnamedCopy).inspect_err(|_| UnnamedCopy::remove_file(disk))
     }
-    let verified = copied?;
-    disk.rename(IMPORTED, FIRST)?;
-    disk.sync_dir()?;
-    match record_synced_and_save_index(disk, &verified, index_bytes_min) {
-        Err(ShelfError::Io(error)) if error.is_failed_sync() => Err(error.into()),
-        // The import is complete even if this step fails, for example on a disk that is nearly full.
-        _ => Ok(Some(verified.len_before_adoption)),
+
+    /// The second step. Returns the number of copied bytes.
+    pub fn name(self, disk: &dyn Disk) -> Result<u64, ImportError> {
+        self.name_with_index_threshold(disk, INDEX_BYTES_MIN)
+    }
+
+    fn name_with_index_threshold(
+        self,
+        disk: &dyn Disk,
+        index_bytes_min: u64,
+    ) -> Result<u64, ImportError> {
+        disk.rename(IMPORTED, FIRST)?;
+        disk.sync_dir()?;
+        match record_synced_and_save_index(disk, &self.0, index_bytes_min) {
+            Err(ShelfError::Io(error)) if error.is_failed_sync() => Err(error.into()),
+            // The import is complete even if this step fails, for example on a disk that is nearly full.
+            _ => Ok(self.0.len_before_adoption),
+        }
+    }
+
+    /// Removes a copy that has not got its name. If that fails, the next import replaces it.
+    pub fn remove_file(disk: &dyn Disk) {
+        let _ = disk.remove(IMPORTED);
     }
 }
 

@@ -4,6 +4,7 @@
 
 pub(super) mod admission;
 pub(super) mod believed_time;
+pub mod early_import;
 pub mod identity;
 pub mod last_commit;
 pub mod prepare;

@@ -10,6 +10,7 @@ use slog::{Discard, Logger, o};
 
 use super::command::{FormationRule, begin, load_transport_security};
 use super::datadir::admission::StartPlace;
+use super::datadir::early_import::EarlyImport;
 use super::datadir::{identity, prepare};
 use super::peers::join;
 use super::server::runtime;
@@ -82,10 +83,14 @@ pub(super) fn command_line(command: &str, config: &Path, overrides: &[String]) -
 }
 
 /// Imports the file of a single node now. The user of a service may not be allowed to read it.
-pub fn import_database_file(config: &Config) -> Result<()> {
+pub fn import_database_file(config: &Config, begun: Option<EarlyImport>) -> Result<()> {
     let log = Log { level: slog::Level::Warning, file: None, otlp: None, ..config.log.clone() };
     let logging = telemetry::start(&log, &config.me().name)?;
-    prepare::prepare(config, identity::new_uuid()?, &logging.log)?;
+    let new_disk = identity::new_uuid()?;
+    match begun {
+        Some(import) => import.finish(config, new_disk, &logging.log)?,
+        None => drop(prepare::prepare(config, new_disk, &logging.log)?),
+    }
     Ok(())
 }
 

@@ -232,3 +232,20 @@ fn a_new_disk_says_what_to_run_and_where_and_raises_no_false_alarm() {
     hosts.type_in(0, command);
     third.wait_for_text("Ready: ");
 }
+
+#[test]
+fn a_serve_that_is_killed_while_it_listens_for_members_leaves_no_database() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    hosts.type_in(0, &set("site.durus", "'old'"));
+    let script = "packmaster serve --file site.durus & until [ -e site.packmaster/import.partial ] || \
+        [ -e site.packmaster/packmaster.toml ]; do sleep 0.01; done; kill -9 $!; wait $! || true; ls site.packmaster";
+    let left = hosts.type_in(0, script);
+    // The configuration follows the listening. Only a machine that stalls for seconds lets it come that far.
+    if left.contains("packmaster.toml") {
+        return;
+    }
+    assert!(!left.lines().any(|name| name.ends_with(".durus")), "{left}");
+    hosts.type_in(0, &set("site.durus", "'new'"));
+    let _node = start(&mut hosts, 0, SERVE);
+    assert_eq!(hosts.type_in(0, &get("2972")), "new");
+}

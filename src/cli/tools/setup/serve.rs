@@ -22,6 +22,7 @@ use packmaster_server::enrolment::original::{self, ImportedFileStamp};
 use packmaster_server::enrolment::{address, issuer};
 use packmaster_server::net::bind::resolve_client_port;
 use packmaster_server::node::admin::archiver::TAKEOVER_MARKER_FILE;
+use packmaster_server::node::datadir::early_import::EarlyImport;
 use packmaster_server::node::datadir::prepare::check_import;
 use packmaster_server::node::init::import_database_file;
 use packmaster_server::outln;
@@ -200,27 +201,62 @@ fn set_up_and_start_node(mut args: Args, file: &Path) -> Result<bool> {
     if is_restore {
         try_addresses(&args, &options, &home)?;
     }
+    let created = directories_to_be_created(&home);
+    let mut early = None;
     // A node that still has the certificate of a member can check the others itself.
     if creates && (saved.is_none() || home.metadata()?.is_private) {
         let chosen = match saved {
             Some(_) => saved_config::apply(&home, &options.new, &options.latest, false)?,
             None => with_chosen_ports(&args, &options)?,
         };
-        imported::listen_for_old_members(&chosen.member[0].peer, &home)?;
+        let config = Some(config_of_options(&args)?.check()?).filter(|_| !is_restore);
+        early = listen_and_copy(&chosen.member[0].peer, &home, config, &created)?;
     }
     let unfinished = is_restore.then(|| UnfinishedRestore::begin(real_file, &home)).transpose()?;
     let settings = args.restore.restore_into_file(real_file)?;
-    let created = directories_to_be_created(&home);
-    let imports = write_config_and_certs(&args, &options, real_file, &home, &settings)
-        .inspect_err(|_| remove_unused_new_dirs(&created))?;
+    let imports =
+        match write_config_and_certs(&args, &options, real_file, &home, &settings, early.is_some())
+        {
+            Ok(imports) => imports,
+            Err(error) => return Err(take_back(early, &created, error)),
+        };
     drop(unfinished);
+    if early.is_some() || (imports && args.service) {
+        import_database_file(&home.read_node()?.check()?, early)?;
+    }
     if !args.service {
         return Err(home.exec("node", &[]).into());
     }
-    if imports {
-        import_database_file(&home.read_node()?.check()?)?;
-    }
     service::install_start_and_wait(&home)
+}
+
+/// Listens for former members. Meanwhile copies the file of `config`, if the directory is among those to be `created`.
+fn listen_and_copy(
+    peer: &str,
+    home: &EnrolmentDirectory,
+    config: Option<Config>,
+    created: &[PathBuf],
+) -> Result<Option<EarlyImport>> {
+    std::thread::scope(|scope| {
+        let listening = scope.spawn(|| imported::listen_for_old_members(peer, home));
+        let early =
+            config.filter(|_| !created.is_empty()).and_then(|config| EarlyImport::begin(&config));
+        match listening.join().expect("the listener does not panic") {
+            Ok(()) => Ok(early),
+            Err(error) => Err(take_back(early, created, error)),
+        }
+    })
+}
+
+/// Removes what a command has made before it has failed with `error`.
+fn take_back(
+    early: Option<EarlyImport>,
+    created: &[PathBuf],
+    error: anyhow::Error,
+) -> anyhow::Error {
+    early.into_iter().for_each(EarlyImport::discard);
+    remove_unused_new_dirs(created);
+    error
 }
 
 fn config_of_options(args: &Args) -> Result<RawConfig> {
@@ -317,8 +353,9 @@ fn write_config_and_certs(
     file: &Path,
     home: &EnrolmentDirectory,
     settings: &[(String, String)],
+    has_lock: bool,
 ) -> Result<bool> {
-    let lock = claim_to_start(home, args.service)?;
+    let lock = if has_lock { None } else { claim_to_start(home, args.service)? };
     let import = config_of_options(args)?.import;
     let is_new = !has_data(home.path());
     let is_first = !home.configuration().exists();

@@ -69,7 +69,7 @@ pub(in crate::node) fn begin(
         None => (lock(config)?, None),
     };
     on_locked();
-    let mut prepared = prepare_locked(locked, config, new_disk, log)?;
+    let mut prepared = prepare_locked(locked, None, config, new_disk, log)?;
     prepared.imported = imported.or(prepared.imported);
     reserve::create(&*prepared.disk).map_err(PrepareError::Disk)?;
     let boot_id = new_boot_id()?;

@@ -10,7 +10,7 @@ use packmaster_core::admin::status::authority::CHECKS_USERS;
 use packmaster_core::control::Role;
 pub(crate) use packmaster_core::datadir::founders::write_founders;
 use packmaster_core::datadir::founders::{MEMBERS, has_usable_raft_log, read_founders};
-use packmaster_core::datadir::import::{self, ImportError};
+use packmaster_core::datadir::import::{self, ImportError, UnnamedCopy};
 use packmaster_core::datadir::rescue::{self, RescueError, RescueNodeConfig};
 pub use packmaster_core::node::FIRST;
 use packmaster_core::raft::RaftLog;
@@ -95,7 +95,7 @@ pub fn prepare(
     new_disk: [u8; 16],
     log: &Logger,
 ) -> Result<PreparedDataDirectory, PrepareError> {
-    prepare_locked(lock(config)?, config, new_disk, log)
+    prepare_locked(lock(config)?, None, config, new_disk, log)
 }
 
 /// Fails if a first start would refuse the import. Creates nothing.
@@ -112,9 +112,11 @@ pub fn lock(config: &Config) -> Result<(Arc<CheckedDisk>, DirLock), PrepareError
     Ok((Arc::new(CheckedDisk::new(Arc::new(disk))), lock))
 }
 
-/// The remaining steps of preparing, for a directory that this process has locked.
+/// The remaining steps of preparing, for a directory that this process has locked. `early_copy` is one of the file to
+/// import, if that was made already.
 pub(crate) fn prepare_locked(
     (disk, lock): (Arc<CheckedDisk>, DirLock),
+    early_copy: Option<UnnamedCopy>,
     config: &Config,
     new_disk: [u8; 16],
     log: &Logger,
@@ -146,7 +148,11 @@ pub(crate) fn prepare_locked(
         // If there is or was a Raft log, there were data before it. Missing data are lost then, and must not be
         // imported again.
         let new = !known.born && !RaftLog::exists(&*disk)?;
-        let copied = if new { import(&*disk, path)? } else { None };
+        let copied = match early_copy {
+            _ if !new => None,
+            Some(copy) => Some(copy.name(&*disk).map_err(|error| import_error(error, path))?),
+            None => import(&*disk, path)?,
+        };
         let is_single = config.members.len() == 1 && config.join.is_none();
         imported = copied.filter(|_| is_single).map(|_| Imported {
             file: std::path::absolute(path).unwrap_or(path.clone()).to_string_lossy().into_owned(),
@@ -204,15 +210,19 @@ pub fn import(disk: &dyn Disk, path: &Path) -> Result<Option<u64>, PrepareError>
     let failed = |source| PrepareError::Import { path: path.to_path_buf(), source };
     let mut source = open_unless_server_holds(path)?;
     let len = source.metadata().map_err(failed)?.len();
-    import::import(disk, &mut source, len).map_err(|error| match error {
-        ImportError::Read(source) => failed(source),
+    import::import(disk, &mut source, len).map_err(|error| import_error(error, path))
+}
+
+fn import_error(error: ImportError, path: &Path) -> PrepareError {
+    match error {
+        ImportError::Read(source) => PrepareError::Import { path: path.to_path_buf(), source },
         ImportError::Disk(error) => PrepareError::Disk(error),
         ImportError::Shelf(error) => error_naming_source_file(error, path),
-    })
+    }
 }
 
 /// A shared lock keeps a stock server out, but allows other nodes of this machine to import the same file.
-fn open_unless_server_holds(path: &Path) -> Result<File, PrepareError> {
+pub(super) fn open_unless_server_holds(path: &Path) -> Result<File, PrepareError> {
     let failed = |source| PrepareError::Import { path: path.to_path_buf(), source };
     let file = File::open(path).map_err(failed)?;
     file.try_lock_shared().map_err(|error| match error {
