@@ -403,7 +403,8 @@ impl Cluster {
         let dir = packmaster().parent().expect("a binary in a directory").to_path_buf();
         let path = format!("{}:{}", dir.display(), std::env::var("PATH").unwrap_or_default());
         let peers: Vec<String> = self.nodes.iter().map(|node| node.peer.to_string()).collect();
-        let mut shell = Command::new("sh");
+        // To search another PATH for the shell, the standard library would fork this large process.
+        let mut shell = Command::new("/bin/sh");
         shell.arg("-c").arg(line).env("PATH", path).env("PACKMASTER_NODES", peers.join(","));
         if let Some(certificate) = &self.certificate {
             shell.env("PACKMASTER_TLS", certificate);

@@ -70,11 +70,12 @@ impl Hosts {
             stock::python().parent().unwrap().display(),
             std::env::var("PATH").unwrap()
         );
-        let mut shell = command_on(&self.net.command(host), Path::new("bash"));
+        // With `Command::env("PATH", ..)`, the standard library would fork this large process for each command.
+        let mut shell = command_on(&self.net.command(host), Path::new("env"));
         shell
+            .args([&format!("PATH={path}"), "bash"])
             .args(["-e", "-o", "pipefail", "-c", lines])
             .current_dir(self.path(host, ""))
-            .env("PATH", path)
             .stdin(Stdio::null());
         shell
     }
