@@ -336,6 +336,7 @@ mod tests {
                     "disk/posix/file.rs",
                     "disk/private.rs",
                     "disk/release.rs",
+                    "node/datadir/early_import.rs",
                     "node/datadir/prepare.rs",
                     "proxy/handover.rs",
                     "proxy/members.rs",
