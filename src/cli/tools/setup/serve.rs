@@ -209,7 +209,7 @@ fn set_up_and_start_node(mut args: Args, file: &Path) -> Result<bool> {
             Some(_) => saved_config::apply(&home, &options.new, &options.latest, false)?,
             None => with_chosen_ports(&args, &options)?,
         };
-        let config = Some(config_of_options(&args)?.check()?).filter(|_| !is_restore);
+        let config = (!is_restore).then_some(config_of_options(&args)?.check()?);
         early = listen_and_copy(&chosen.member[0].peer, &home, config, &created)?;
     }
     let unfinished = is_restore.then(|| UnfinishedRestore::begin(real_file, &home)).transpose()?;
