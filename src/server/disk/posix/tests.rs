@@ -309,18 +309,28 @@ fn a_cached_read_does_not_wait_for_the_disk() {
     file.read_cached(50_000, &mut bytes).unwrap();
     assert_eq!(bytes, [7; 10_000]);
     let same = File::open(dir.path().join("a.durus")).unwrap();
-    let mut parts = [io::IoSliceMut::new(&mut bytes)];
-    if rustix::io::preadv2(&same, &mut parts, 0, ReadWriteFlags::NOWAIT) == Err(Errno::OPNOTSUPP) {
+    let kernel_read = || {
+        let mut bytes = [0; 10_000];
+        let mut parts = [io::IoSliceMut::new(&mut bytes)];
+        rustix::io::preadv2(&same, &mut parts, 50_000, ReadWriteFlags::NOWAIT)
+    };
+    if kernel_read() == Err(Errno::OPNOTSUPP) {
         return println!("this file system cannot tell");
     }
-    // The call starts a read of the disk, and succeeds if that ends before the thread looks again. A call that waited
-    // for the disk would always succeed.
-    let mut cold = (0..50).map(|_| {
-        fadvise(&same, 0, None, Advice::DontNeed).unwrap();
-        file.read_cached(50_000, &mut bytes)
-    });
-    let read = cold.find(Result::is_err);
-    assert_matches!(read, Some(Err(DiskError::NotCached { offset: 50_000, .. })));
+    // The kernel starts a read of the disk, and succeeds if that ends before it looks again, as it may each time on a
+    // virtual disk. So the kernel's own call is the control: a read that waits is one that never fails while that does.
+    let evict = || fadvise(&same, 0, None, Advice::DontNeed).unwrap();
+    let mut kernel_refusals = 0;
+    for _ in 0..5000 {
+        evict();
+        if let Err(error) = file.read_cached(50_000, &mut bytes) {
+            assert_matches!(error, DiskError::NotCached { offset: 50_000, .. });
+            break;
+        }
+        evict();
+        kernel_refusals += u32::from(kernel_read() == Err(Errno::AGAIN));
+        assert!(kernel_refusals < 500, "the read waits for the disk");
+    }
     file.will_read(50_000, 10_000);
     file.read_at(50_000, &mut bytes).unwrap();
     file.read_cached(50_000, &mut bytes).unwrap();
