@@ -424,7 +424,7 @@ impl Client {
         };
         let Some(node) = self.node_addresses.iter().find(serves) else {
             self.status()?;
-            let why = "none of these nodes has data and is in sync: see `packmaster ctl status`";
+            let why = "none of these nodes has data and is in sync: see `packmaster status`";
             return Err(refused(why));
         };
         let lost = |why: &dyn std::fmt::Display| Failure::Unreachable(format!("{node}: {why}"));

@@ -24,9 +24,11 @@ pub fn run(command: impl AsRef<str>, reason: impl AsRef<str>) -> NextStep {
     NextStep { command, host: None, reason }
 }
 
-/// Advises `packmaster ctl` with these arguments.
+/// Advises the command of `ctl` with these arguments, in the form that the guides use.
 pub fn ctl(arguments: impl fmt::Display, reason: impl AsRef<str>) -> NextStep {
-    run(format!("packmaster ctl {arguments}"), reason)
+    let arguments = arguments.to_string();
+    let group = if arguments.starts_with("status") { "" } else { "ctl " };
+    run(format!("packmaster {group}{arguments}"), reason)
 }
 
 impl NextStep {
@@ -37,7 +39,10 @@ impl NextStep {
 
     /// Whether this is a command of `ctl` for the nodes that gave the advice.
     pub fn is_for_asked_cluster(&self) -> bool {
-        self.host.is_none() && self.command.starts_with("packmaster ctl ")
+        self.host.is_none()
+            && ["packmaster ctl ", "packmaster status"]
+                .iter()
+                .any(|start| self.command.starts_with(start))
     }
 
     /// The host and the reason.

@@ -49,6 +49,6 @@ pub(crate) fn refused(error: impl std::fmt::Display) -> Failure {
 pub(crate) fn unknown_outcome(why: &str) -> Failure {
     Failure::Unknown(format!(
         "{why}\nIt is unknown whether the request was carried out, and it may still take effect later. Before you \
-         repeat it, see `packmaster ctl history` and `packmaster ctl status`."
+         repeat it, see `packmaster ctl history` and `packmaster status`."
     ))
 }

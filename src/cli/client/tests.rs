@@ -118,7 +118,7 @@ fn a_question_without_an_answer_goes_to_the_next() {
 #[test]
 fn a_refusal_gives_status_1_and_no_other_node_is_asked() {
     let node = FakeNode::start(|request| {
-        let message = "no such node: see `packmaster ctl status`".to_owned();
+        let message = "no such node: see `packmaster status`".to_owned();
         let outcome = Outcome::Refused.into();
         Some(AdminReply { outcome, message, ..FakeNode::success_reply(request.id, "") })
     });

@@ -51,7 +51,7 @@ Ctrl-C stops all nodes; pressed again, it kills them.
 Examples: packmaster playground
           packmaster playground --data ./play --import site.durus
           packmaster playground --chaos --seed 7 --rounds 20
-          packmaster playground --output json --restart-after never   # for scripts")]
+          packmaster playground --json --restart-after never   # for scripts")]
 pub struct Args {
     /// Number of nodes; 3 survive the loss of one, 5 the loss of two
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=i64::from(nodes::NODES_MAX)))]

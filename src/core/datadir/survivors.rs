@@ -176,7 +176,7 @@ impl Survivors {
     pub fn check_old_cluster_is_down(&self) -> Result<(), RescueRefusal> {
         if let Some(node) = self.running_node_with_master() {
             return Err(RescueRefusal(format!(
-                "the cluster has a master, as {} reports: no rescue is needed. See `packmaster ctl status --node {}`",
+                "the cluster has a master, as {} reports: no rescue is needed. See `packmaster status --node {}`",
                 node.name, node.location
             )));
         }
@@ -185,7 +185,7 @@ impl Survivors {
         match self.survivors.iter().find(|node| runs(node)) {
             Some(node) if self.has_quorums_among(runs) => Err(RescueRefusal(format!(
                 "the running nodes are a majority, and could elect their own master while the new cluster runs. See \
-                 `packmaster ctl status --node {}`. To abandon those nodes anyway, stop them first",
+                 `packmaster status --node {}`. To abandon those nodes anyway, stop them first",
                 node.location
             ))),
             _ => Ok(()),

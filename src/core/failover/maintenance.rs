@@ -32,7 +32,7 @@ pub fn check_successor_for_drain(view: &ControllerView<'_>, node: NodeId) -> Res
     if is_master && view.best_in_sync(node, fits).is_none() {
         return Err(format!(
             "no node can take over from {} now: a node must be current, and neither drained nor paused. See \
-             `packmaster ctl status`",
+             `packmaster status`",
             member_name(view, node)
         )
         .into());

@@ -20,7 +20,7 @@ pub fn may_promote(view: &ControllerView<'_>, target: NodeId, force: bool) -> Re
     }
     if view.state.master().is_some_and(|(master, _)| master == target) && view.state.is_open() {
         let why = format!(
-            "{name} is master, but does not serve, or is handing over: see `packmaster ctl status`"
+            "{name} is master, but does not serve, or is handing over: see `packmaster status`"
         );
         return Err(why.into());
     }
@@ -31,14 +31,14 @@ pub fn may_promote(view: &ControllerView<'_>, target: NodeId, force: bool) -> Re
     };
     if view.is_cut_off(target) {
         return Err(format!(
-            "data does not flow between {name} and a majority of the voters: see `packmaster ctl \
+            "data does not flow between {name} and a majority of the voters: see `packmaster \
             status`"
         )
         .into());
     }
     if member.role == Role::Voter && !view.state.voters().contains(&target) {
         return Err(format!(
-            "{} does not count as a voter at present, so it may lack acknowledged commits: see `packmaster ctl status`",
+            "{} does not count as a voter at present, so it may lack acknowledged commits: see `packmaster status`",
             member.name
         )
         .into());

@@ -53,7 +53,7 @@ pub enum Start {
 /// Why no pack can start. Nodes are given by name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StartObstacle {
-    #[error("{NO_MASTER}; see `packmaster ctl status`")]
+    #[error("{NO_MASTER}; see `packmaster status`")]
     NoMaster,
     #[error("a restore is in progress; `packmaster ctl pack --cancel` cancels it")]
     Restoring,
@@ -67,9 +67,7 @@ pub enum StartObstacle {
     CommitsMissing,
     #[error("there is no second copy: wait until {0} counts as a voter, or remove it")]
     SecondVoterAwaited(String),
-    #[error(
-        "too few nodes are in sync: only {in_sync} of {voters}; `packmaster ctl status` shows why"
-    )]
+    #[error("too few nodes are in sync: only {in_sync} of {voters}; `packmaster status` shows why")]
     TooFewInSync { in_sync: usize, voters: usize },
     #[error("{0} {1}")]
     NoRoom(String, SpaceShortage),

@@ -67,7 +67,7 @@ fn initialise(file: &Path, overrides: &[String]) -> Result<bool> {
     outln!("The cluster is created. Start its first node, with systemd or with: {start}");
     if config.join.is_some() {
         outln!(
-            "Then start the other nodes. `packmaster ctl status` shows the command that adds each node."
+            "Then start the other nodes. `packmaster status` shows the command that adds each node."
         );
     }
     Ok(true)

@@ -142,7 +142,7 @@ pub fn serve<M: Machine>(
         NodeActionDispatcher::start(parts, to_core, runtime, &seen, &mut tasks)?
     };
     info!(log, "node is up");
-    let status = "running; `packmaster ctl status` shows the cluster";
+    let status = "running; `packmaster status` shows the cluster";
     let watchdog = &mut Watchdog::start(status).map_err(no_thread)?;
     let exit =
         run_loop::run(machine, clock, &mut reactor, &mut observer, watchdog, &log, &mut outlets);

@@ -50,7 +50,7 @@ pub(crate) async fn keep_status_text_current(
             Ok(Err(why)) => format!("not ready: {why}"),
             Err(why) => format!("not ready: {why}"),
         };
-        let text = format!("{state}; `packmaster ctl status` shows the cluster").replace('\n', " ");
+        let text = format!("{state}; `packmaster status` shows the cluster").replace('\n', " ");
         // This blocks while systemd does not read. It fails only when the runtime ends.
         let _ = tokio::task::spawn_blocking(move || {
             let mut running = lock(&RUNNING_STATUS_TEXT);

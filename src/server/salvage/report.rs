@@ -177,7 +177,7 @@ impl Report {
         table.add_rows(rows);
         text += &table.trim_fmt();
         if hidden > 0 {
-            let _ = write!(text, "\n and {hidden} more: see --output json");
+            let _ = write!(text, "\n and {hidden} more: see --json");
         }
         text += "\nAll other objects keep their newest versions, also those that were stored after the damage.";
         if self.unreachable_count > 0 {

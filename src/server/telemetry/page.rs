@@ -71,7 +71,7 @@ pub fn render_failure_page(why: &str) -> String {
         main.card.verdict.unavailable {
             h1 { "No status" }
             p #failure { (why) }
-            p { "Open the page of another node, or run " code { "packmaster ctl status" } "." }
+            p { "Open the page of another node, or run " code { "packmaster status" } "." }
         }
     };
     render_document("packmaster: no status", content)

@@ -196,15 +196,13 @@ impl World {
         let words = Vec::from_iter(step.command.split(' '));
         let force = words.contains(&"--force");
         let verb = match words[..] {
-            ["systemctl", "start" | "restart", _]
-            | [_, "status"]
-            | [_, "ctl", "status", "--node", _]
+            ["systemctl", "start" | "restart", _] | [_, "status"] | [_, "status", "--node", _]
                 if is_stopped =>
             {
                 return on_host(Act::Start);
             }
             ["systemctl", "restart", _] => return on_host(Act::Restart),
-            [_, "status"] | [_, "ctl", "status", "--node", _] => {
+            [_, "status"] | [_, "status", "--node", _] => {
                 return on_host(Act::ReadStatusOf);
             }
             [_, "ctl", "rescue" | "salvage", ..]
@@ -239,7 +237,7 @@ impl World {
             }
             // These only show something.
             [_, "ctl", "history" | "generations" | "top" | "log" | "verify", ..]
-            | [_, "ctl", "status", "--watch" | "--all"]
+            | [_, "status", "--watch" | "--all"]
             | [_, "ctl", "orphans", "list" | "show", ..]
             | ["ls" | "df" | "dmesg" | "vmstat" | "date", ..] => return None,
             _ => not_understood(step),

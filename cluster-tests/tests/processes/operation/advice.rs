@@ -67,7 +67,7 @@ fn advice_starts_a_node_that_does_not_answer() {
     [master, other].into_iter().for_each(|i| cluster.launch(i));
     let ask = line(&cluster, other, &format!("{name} does not answer, and has not"));
     let peer = cluster.nodes[slave].peer.to_string();
-    assert!(ask.starts_with(&format!("packmaster ctl status --node {peer}  #")), "{ask}");
+    assert!(ask.starts_with(&format!("packmaster status --node {peer}  #")), "{ask}");
     cluster.kill(slave);
     let answer = cluster.type_line(&ask);
     assert!(answer.code != Some(0) && answer.stderr.contains(&peer), "{answer:?}");

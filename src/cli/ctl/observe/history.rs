@@ -28,7 +28,7 @@ const FOLLOW_POLL_INTERVAL: Duration = Duration::from_millis(500);
 Examples: packmaster ctl history --since 2h
           packmaster ctl history --explain 12
   packmaster ctl history --commits --since 2h
-          packmaster ctl history --since 0s --follow --output json")]
+          packmaster ctl history --since 0s --follow --json")]
 pub struct Args {
     /// Show one decision in full, with the others of its epoch
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..),

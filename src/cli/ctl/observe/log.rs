@@ -19,7 +19,7 @@ use crate::ctl::{CtlOutput, POLL_INTERVAL};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Each node keeps the last few thousand log lines in memory. With --output json, each line is one object.
+Each node keeps the last few thousand log lines in memory. With --json, each line is one object.
 Exit status 1: a node could not be asked; the lines of the others are shown.
 Examples: packmaster ctl log --room decisions
           packmaster ctl log n2 --room commits --level debug --for 1m --follow

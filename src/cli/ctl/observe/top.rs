@@ -81,7 +81,7 @@ pub(in crate::ctl) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Fai
         }
     });
     if tops.is_empty() {
-        let why = "no node has reported counts: see `packmaster ctl status`";
+        let why = "no node has reported counts: see `packmaster status`";
         return Err(Failure::Unreachable(why.into()));
     }
     let objects = sum_object_counts(&tops);

@@ -62,7 +62,7 @@ pub(in crate::ctl) fn run(client: &Client) -> Result<CtlOutput, Failure> {
     });
     result.map(|()| CtlOutput::empty()).map_err(|error| {
         refused(format!(
-            "cannot use this terminal ({error}): try `packmaster ctl status --watch | cat`"
+            "cannot use this terminal ({error}): try `packmaster status --watch | cat`"
         ))
     })
 }

@@ -101,9 +101,7 @@ pub(in crate::ctl) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Fai
         SimulatedDelays { disk_sync_us: us(args.sync), one_way_us: us(args.round_trip / 2) };
     let mut world = SimulatedCluster::new(&live, &timing, delays);
     let absent = mirror_live_cluster(&mut world, &live, &settings).map_err(|why| {
-        refused(format!(
-            "the present state cannot be simulated: {why:#}. See `packmaster ctl status`"
-        ))
+        refused(format!("the present state cannot be simulated: {why:#}. See `packmaster status`"))
     })?;
     let mut forecast = simulate_scenario(&mut world, &live, &args.event).map_err(refused)?;
     let Args { sync, round_trip, .. } = args;

@@ -58,7 +58,7 @@ pub(in crate::ctl) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Fai
     answer.map(|answer| answer.changed(!reply.is_unchanged)).ok_or_else(|| {
         Failure::Unknown(format!(
             "{name} is marked as drained, but has not handed over yet, or still has clients. The drain continues: see \
-             `packmaster ctl status --watch`."
+             `packmaster status --watch`."
         ))
     })
 }
@@ -72,7 +72,7 @@ fn output_if_drained(status: &Status, name: &String) -> Option<CtlOutput> {
     let stopping = match can_stop {
         _ if !node.answering => "It is not answering at present.",
         true => "Commits continue if you stop it.",
-        false => "Commits may WAIT if you stop it now: see `packmaster ctl status` first.",
+        false => "Commits may WAIT if you stop it now: see `packmaster status` first.",
     };
     let text = format!(
         "{name} is drained: it has no clients, and {master} is master.\n{stopping}\nAfterwards: packmaster ctl drain \

@@ -130,7 +130,7 @@ fn output_if_promote_ended(
         let Some(PromoteStatus { called_off: Some(why), .. }) = promote else { return Ok(None) };
         return Err(Failure::Refused(format!(
             "the promote was cancelled: {why}. The master continues, and nothing is lost. See the progress of \
-             {target} with `packmaster ctl status`, and try again."
+             {target} with `packmaster status`, and try again."
         )));
     };
     if master != target {

@@ -141,11 +141,11 @@ fn incompatibility_reason(node: &NodeStatus, program: &str) -> Option<String> {
 
 fn health_obstacle(status: &Status) -> Option<String> {
     if status.verdict != Verdict::Healthy {
-        return Some(format!("{} Wait, or see `packmaster ctl status`.", status.summary));
+        return Some(format!("{} Wait, or see `packmaster status`.", status.summary));
     }
     // A learner does not count for the verdict.
     let name = &status.nodes.iter().find(|node| !node.answering)?.name;
-    Some(format!("{name} does not answer, so its version is unknown. See `packmaster ctl status`."))
+    Some(format!("{name} does not answer, so its version is unknown. See `packmaster status`."))
 }
 
 fn render(check: &UpgradeCheckReport, status: &Status) -> String {

@@ -169,7 +169,7 @@ fn error_if_repair_overdue(
     let (_, since) = node.repair_progress.get_or_insert((repaired, Instant::now()));
     (since.elapsed() > patience).then(|| {
         Err(format!(
-            "the file is damaged at offset {}, and is not repaired yet: {}. See `packmaster ctl status`",
+            "the file is damaged at offset {}, and is not repaired yet: {}. See `packmaster status`",
             damage.offset, damage.why
         ))
     })
@@ -183,7 +183,7 @@ fn progress_text(status: &Status, name: &str) -> Option<String> {
 fn verification_output(nodes: &[NodeVerifyProgress], waited: bool) -> CtlOutput {
     let line = |node: &NodeVerifyProgress| match &node.outcome {
         Some(Ok(text) | Err(text)) => format!("{}: {text}", node.node_name),
-        None => format!("{}: started; `packmaster ctl status` shows the progress", node.node_name),
+        None => format!("{}: started; `packmaster status` shows the progress", node.node_name),
     };
     let is_intact = |node: &NodeVerifyProgress| node.outcome.as_ref().is_none_or(Result::is_ok);
     let rows = Vec::from_iter(nodes.iter().map(|node| {

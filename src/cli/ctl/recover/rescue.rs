@@ -238,7 +238,7 @@ fn write_rescue_decision(
         None => "with EMPTY data directories, since their old ones could continue the old cluster",
     };
     let text = format!(
-        "Start {}: it creates the new cluster. Then start the other nodes, {disks}. `packmaster ctl status` shows the \
+        "Start {}: it creates the new cluster. Then start the other nodes, {disks}. `packmaster status` shows the \
          command that admits each of them.",
         chosen.name
     );

@@ -160,7 +160,7 @@ impl NodeLocation {
             Some(process) if self.is_set_up_by_serve_or_join() => {
                 format!("(cd {} && packmaster status)", quoted(&process.data_dir))
             }
-            _ => format!("packmaster ctl status --node {}", quoted(&self.peer)),
+            _ => format!("packmaster status --node {}", quoted(&self.peer)),
         }
     }
 
@@ -189,7 +189,7 @@ impl NodeLocation {
 
     pub(super) fn start_command(&self) -> String {
         self.supervisor_command("start").unwrap_or_else(|| match &self.process {
-            _ if self.is_restarted_by_playground() => "packmaster ctl status --watch".to_owned(),
+            _ if self.is_restarted_by_playground() => "packmaster status --watch".to_owned(),
             Some(process) => start_command_for_either_disk(process)
                 .unwrap_or_else(|| foreground_start_command(process)),
             // Run in the directory of a stopped node, this prints the command that starts the node.

@@ -51,7 +51,7 @@ pub(super) fn most_urgent_node_advice(
     if view.believe_to_be_alone.contains(&id) {
         let why = "has a data directory that knows nothing of the other nodes, and cannot recover by itself. Stop the \
             node. If its disk is not mounted, mount it. Otherwise move the directory away. Then start the node, and \
-            run `packmaster ctl status` again";
+            run `packmaster status` again";
         return Some(Advice::LookAtDirectory { at, why: why.to_owned() });
     }
     match view.other_disks.get(&id) {

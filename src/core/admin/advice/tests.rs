@@ -30,7 +30,7 @@ fn units_are_started_by_systemd_and_processes_directly() {
     let verify = Advice::VerifyFile { at: plain, why: "x".to_owned() };
     assert_eq!(verify.command(), "packmaster shelf verify /srv/data/current.durus");
     let never = Advice::AskIt { at: at(None) };
-    assert_eq!(never.command(), "packmaster ctl status --node host3:3972");
+    assert_eq!(never.command(), "packmaster status --node host3:3972");
 }
 
 #[test]
@@ -56,9 +56,9 @@ fn a_node_that_its_playground_restarts_is_not_to_be_started_by_hand() {
     let at = at(Some(Process { playground_restarts: true, ..process("") }));
     assert_eq!(
         Advice::Start { at: at.clone() }.to_string(),
-        "packmaster ctl status --watch  # n3 is not running, and the playground will start it again"
+        "packmaster status --watch  # n3 is not running, and the playground will start it again"
     );
-    assert_eq!(Advice::Restart { at }.command(), format!("{STOP}; packmaster ctl status --watch"));
+    assert_eq!(Advice::Restart { at }.command(), format!("{STOP}; packmaster status --watch"));
 }
 
 #[test]

@@ -173,8 +173,7 @@ impl ProxiesStatus {
             out += &format!("proxy   {} follows {}, {clients}\n", proxy.name, proxy.node);
         }
         if lists_each && self.connected.len() > LISTED_MAX {
-            out +=
-                &format!("proxy   {} more: see --output json\n", self.connected.len() - LISTED_MAX);
+            out += &format!("proxy   {} more: see --json\n", self.connected.len() - LISTED_MAX);
         }
         out
     }

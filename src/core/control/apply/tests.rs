@@ -720,7 +720,7 @@ fn a_late_change_of_a_setting_or_of_oids_is_refused() {
     trace.mastership(1, first());
     let paused = trace.now(pause(true));
     trace.ok(pause(false));
-    trace.late(&paused, "packmaster ctl status");
+    trace.late(&paused, "packmaster status");
     let set = |value: &str| {
         let (name, value, asked_by) = ("pack.rate".into(), value.into(), "ann@desk".into());
         Kind::Setting(pb::Setting { name, value, asked_by, after: 0 })

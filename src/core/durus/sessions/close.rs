@@ -68,7 +68,7 @@ pub enum CloseReason {
     /// A load needs a damaged block that was not repaired in time.
     #[error(
         "the requested data is damaged on this node's disk and was not repaired for {waited_ms} ms (limits.wait_max); \
-         see packmaster ctl status"
+         see packmaster status"
     )]
     Damaged {
         /// How long the client has waited.

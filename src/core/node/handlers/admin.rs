@@ -203,7 +203,7 @@ impl AdminRequestHandler {
                 }
                 None if may_submit && waited_ms >= patience_ms() => {
                     let why = "the nodes have no Raft leader: fewer than a majority can reach each other. Start the \
-                        missing nodes; `packmaster ctl status` lists them";
+                        missing nodes; `packmaster status` lists them";
                     self.answer(number, Err(Rejection::retry_soon(why)), cx);
                 }
                 _ => {}

@@ -377,7 +377,7 @@ impl FileReconstructor {
             // A torn end needs no repair, and the election says what it waits for.
             if !voter::has_only_torn_end(cx) && cx.voter.set_unrepairable_offset(Some(offset)) {
                 slog::crit!(cx.log, "the damaged file cannot be reconstructed: no node that answers has these bytes \
-                    intact. Nothing is deleted; `packmaster ctl status` shows what to do";
+                    intact. Nothing is deleted; `packmaster status` shows what to do";
                     "offset" => offset, "kept_as" => &kept.pieces[0].name);
                 cx.request_heartbeat();
             }

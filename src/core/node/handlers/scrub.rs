@@ -249,8 +249,7 @@ impl ScrubScheduler {
         }
         if cx.voter.is_awaiting_raft_log() {
             return Err(
-                "this node takes no part yet: `packmaster ctl status` says what it waits for"
-                    .into(),
+                "this node takes no part yet: `packmaster status` says what it waits for".into()
             );
         }
         if members::is_witness(cx) {
@@ -258,7 +257,7 @@ impl ScrubScheduler {
         }
         if cx.voter.unrecovered_loss().is_some() || is_rebasing {
             return Err("this node is fetching what its file lacks, which also verifies it: \
-                `packmaster ctl status` shows when that is done"
+                `packmaster status` shows when that is done"
                 .into());
         }
         if self.running_pass.as_ref().is_none_or(|running| running.is_at_scrub_rate) {

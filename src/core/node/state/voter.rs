@@ -33,7 +33,7 @@ use crate::types::{BootId, Epoch, NodeId};
 pub const AMNESIA_REMEDY: &str = "Leave this node running: it usually comes back by itself as soon as the other \
     nodes have a Raft leader. If they have a leader and this node does not recover, move its data directory away, \
     start the node with an empty one, and admit it with `packmaster ctl member replace`. If they have no leader, see \
-    `packmaster ctl status`";
+    `packmaster status`";
 
 /// What this node has promised, and the reasons why it may not vote or acknowledge at present.
 #[derive(Serialize, Deserialize)]

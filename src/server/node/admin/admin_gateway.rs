@@ -145,7 +145,7 @@ impl AdminGateway {
                 outcome: Outcome::Unknown.into(),
                 message:
                     "the node did not answer in time, or is shutting down; the request may still be carried out: see \
-                     `packmaster ctl status`"
+                     `packmaster status`"
                         .into(),
                 ..AdminReply::default()
             },

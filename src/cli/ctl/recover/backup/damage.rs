@@ -119,7 +119,7 @@ fn advice_for_damage(content: DamageExaminationStatus) -> NextStep {
         }
         Needed => ctl(
             "salvage",
-            "The damaged blocks may hold live objects. `packmaster ctl status` shows whether a node or a backup can \
+            "The damaged blocks may hold live objects. `packmaster status` shows whether a node or a backup can \
              repair them. If none can",
         ),
         Repairing | Examining | Unknown => ctl(

@@ -182,7 +182,7 @@ impl<'a> BackupTransfer<'a> {
     fn no_source_failure(&self, earlier: &[String], no_node: &NoSourceNodeError) -> Failure {
         let causes = [earlier, &[no_node.to_string()]].concat().join("; ");
         if no_node.was_any_node_reached && !self.allow_stale {
-            let why = "Fix what `packmaster ctl status` reports, or ask a node that is in sync. To take what a node \
+            let why = "Fix what `packmaster status` reports, or ask a node that is in sync. To take what a node \
                 holds now, which may lack acknowledged commits";
             let next = run(command_line_with_flag("--allow-stale"), why);
             let what = "no node has a file that a majority confirms as current";

@@ -77,7 +77,7 @@ fn reachable_voters(client: &Client, master_first: bool) -> Result<Vec<(String, 
     let reached = Vec::from_iter(nodes.into_iter().filter_map(reach));
     if reached.is_empty() {
         return Err(refused(
-            "no node that has data and is in sync can be reached from here: see `packmaster ctl status`",
+            "no node that has data and is in sync can be reached from here: see `packmaster status`",
         ));
     }
     Ok(reached)

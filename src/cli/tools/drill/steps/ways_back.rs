@@ -19,7 +19,7 @@ pub fn delete_and_undo(drill: &mut Drill) -> Result<String> {
     let before = digest(drill)?;
     drill.clients.clear_test_list(&drill.site.runner, &drill.site.proxy_address())?;
     // List the commits at once, since only the newest ones are shown.
-    let listed = drill.run_line("packmaster ctl history --commits --since 1min --output json")?;
+    let listed = drill.run_line("packmaster ctl history --commits --since 1min --json")?;
     let seq = find_list_deletion_seq(&listed).context("`history --commits` lacks the deletion")?;
     ensure!(digest(drill)? != before, "the deleted data can still be read");
     drill.let_clients_commit_for(drill.scale.work_time_between_steps)?;

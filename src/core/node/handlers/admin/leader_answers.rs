@@ -122,7 +122,7 @@ fn request_promotion(
     let present = cx.control.epoch();
     if epoch != present && !mutant!(LatePromoteTaken) {
         return Err(format!(
-            "the request was made in epoch {epoch}, and now it is epoch {present}: see `packmaster ctl status` for the \
+            "the request was made in epoch {epoch}, and now it is epoch {present}: see `packmaster status` for the \
              master, and repeat the request if {} should still take over",
             promote.node
         )
@@ -191,7 +191,7 @@ fn plan_pack_request(
                 return Ok(AdminRequestPlan::Already("no pack is in progress".into()));
             }
             if seen.pack == 0 {
-                return Err("the node that was asked knew of no pack: see `packmaster ctl status`, then try to cancel \
+                return Err("the node that was asked knew of no pack: see `packmaster status`, then try to cancel \
                     again".into());
             }
             let current = cx.control.generation().ok_or("there is no generation yet")?;
@@ -235,7 +235,7 @@ pub(super) fn success_message(kind: &CommandKind, cx: &Context) -> String {
         }
         CommandKind::DiskReplaced(replaced) => {
             let text = "the new disk is admitted: the node fetches what it needs from the others, and counts from the \
-                        next election on, which can take up to a minute. `packmaster ctl status --watch` shows its \
+                        next election on, which can take up to a minute. `packmaster status --watch` shows its \
                         progress";
             cx.control.with_possible_loss(text.into(), NodeId(replaced.node))
         }

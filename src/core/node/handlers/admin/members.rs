@@ -56,7 +56,7 @@ pub(super) fn plan_replace_disk(
     }
     if seen.other_disk[..] != disk.uuid {
         return Err(Rejection::retry_soon(format!(
-            "the node that was asked does not see this disk of {name}: see `packmaster ctl status`, and repeat the \
+            "the node that was asked does not see this disk of {name}: see `packmaster status`, and repeat the \
              request"
         )));
     }
@@ -64,14 +64,14 @@ pub(super) fn plan_replace_disk(
     let behind = Vec::from_iter(behind.into_iter().map(|id| cx.control.member_name(id)));
     if cx.control.voters() == [id] {
         return Err(format!(
-            "only the old disk of {name} has all commits. If it is gone for good, `packmaster ctl status` shows the \
+            "only the old disk of {name} has all commits. If it is gone for good, `packmaster status` shows the \
              command for a rescue"
         ).into());
     }
     if !behind.is_empty() && !replace.force {
         return Err(Rejection::retry_soon(format!(
             "{} is not in sync, so the old disk of {name} may have transactions that only one other node has. Wait \
-             until `packmaster ctl status` shows all others in sync. If the old disk is gone for good, use --force \
+             until `packmaster status` shows all others in sync. If the old disk is gone for good, use --force \
              --reason TEXT: nothing that a majority has is lost",
             behind.join(" and ")
         )));
@@ -136,12 +136,12 @@ pub(super) fn plan_accept_loss(
         let voter = cx.control.member_name(voter);
         return Err(format!(
             "{voter} is running and counts as a voter, so nothing needs to be discarded: see \
-            `packmaster ctl status`"
+            `packmaster status`"
         )
         .into());
     }
     if seen.epoch != cx.control.epoch().0 {
-        let why = "there was an election since this request was made: see `packmaster ctl status`";
+        let why = "there was an election since this request was made: see `packmaster status`";
         return Err(why.into());
     }
     let is_current = |beat: &&Beat| {

@@ -107,7 +107,7 @@ impl DamagedBlockTable {
                 ReadError::Damaged
             }
             Some(_) => ReadError::Failed(format!(
-                "{error}: this is the only node, so no other node can repair the file. `packmaster ctl status` \
+                "{error}: this is the only node, so no other node can repair the file. `packmaster status` \
                  says how to repair it from a backup"
             )),
             None => ReadError::Failed(error.to_string()),
@@ -247,7 +247,7 @@ fn repair_outlook(cx: &Context) -> &'static str {
     if cx.control.data_members().count() > 1 {
         "the bytes are repaired from the other nodes, and requests that need them wait"
     } else {
-        "this is the only node, so see `packmaster ctl status`"
+        "this is the only node, so see `packmaster status`"
     }
 }
 

@@ -99,7 +99,7 @@ impl SalvageHandler {
             // The lock keeps two administrators from writing at once.
             let _one = lock(&handler.examinations);
             if handler.has_stored_decision() {
-                let why = "another salvage is being carried out: see `packmaster ctl status`";
+                let why = "another salvage is being carried out: see `packmaster status`";
                 return Err(why.to_owned());
             }
             store_decision(&*handler.disk, &decision)

@@ -245,7 +245,7 @@ impl CommitSpace {
             slog::error!(cx.log, "commits are refused until a pack has freed disk space"; "commit_bytes" => bytes);
         } else {
             slog::error!(cx.log, "commits are refused, because too few voters have disk space for them: free disk \
-                space; `packmaster ctl status` shows where"; "commit_bytes" => bytes);
+                space; `packmaster status` shows where"; "commit_bytes" => bytes);
         }
         cx.request_heartbeat();
     }
