@@ -2,13 +2,18 @@
 //!
 //! A page is for administrators unless the configuration lists it as open, so a new page is closed by default.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::{ConnectInfo, Request, State};
+use axum::http::header::HOST;
+use axum::http::uri::Authority;
 use axum::http::{HeaderValue, StatusCode};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
+
+use crate::config::HostSystemFiles;
 
 /// Strict-Transport-Security is missing on purpose: it would apply to all other ports of the host as well.
 const SECURITY_HEADERS: [(&str, &str); 6] = [
@@ -24,13 +29,28 @@ const SECURITY_HEADERS: [(&str, &str); 6] = [
     ("cache-control", "no-store"),
 ];
 
-const FORBIDDEN_MESSAGE: &str = "This page is for administrators. Add your address to http.administrators in the \
-    node's configuration, or show an administrator's certificate (guides/security.md).\n";
+const FORBIDDEN_MESSAGE: &str = "This page is for administrators. On the node's host, open it as localhost. Otherwise \
+    add your address to http.administrators in the node's configuration, or show an administrator's certificate \
+    (guides/security.md).\n";
 
-/// What the connection establishes about an HTTP client. No header of a request changes it.
+/// What the connection establishes about an HTTP client. No header of a request raises it.
 #[derive(Clone, Copy)]
-pub(crate) struct HttpClientPrivilege {
-    pub is_administrator: bool,
+pub(crate) enum HttpClientPrivilege {
+    Stranger,
+    /// It is on this host, where it may be a browser that runs the script of a foreign site.
+    Local,
+    Administrator,
+}
+
+/// Whether a request is for a name that no foreign site can have. A site can make its own name lead to 127.0.0.1, but
+/// the browser then still sends that name. Programs that send no name are not browsers.
+fn is_for_this_host(request: &Request) -> bool {
+    let Some(header) = request.headers().get(HOST) else { return true };
+    let Ok(authority) = Authority::try_from(header.as_bytes()) else { return false };
+    let name = authority.host();
+    name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
+        || name.eq_ignore_ascii_case("localhost")
+        || name.eq_ignore_ascii_case(&HostSystemFiles::name())
 }
 
 /// Adds the access check and the headers to `pages`. `open` are the paths that everybody may read.
@@ -44,14 +64,19 @@ async fn check_access_and_respond(
     request: Request,
     next: Next,
 ) -> Response {
+    let is_administrator = match reader {
+        HttpClientPrivilege::Stranger => false,
+        HttpClientPrivilege::Local => is_for_this_host(&request),
+        HttpClientPrivilege::Administrator => true,
+    };
     let is_open = open.iter().any(|path| path == request.uri().path());
-    let mut response = if reader.is_administrator || is_open {
+    let mut response = if is_administrator || is_open {
         next.run(request).await
     } else {
         (StatusCode::FORBIDDEN, FORBIDDEN_MESSAGE).into_response()
     };
     // The reason may contain chains, addresses and paths.
-    if !reader.is_administrator && response.status().is_server_error() {
+    if !is_administrator && response.status().is_server_error() {
         response = (response.status(), "unavailable\n").into_response();
     }
     for (name, value) in SECURITY_HEADERS {

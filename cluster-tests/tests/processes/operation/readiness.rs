@@ -12,7 +12,8 @@ use cluster_tests::cluster::{Builder, Cluster};
 
 fn is_yes(cluster: &Cluster, question: &str) -> [bool; 2] {
     let mut page = connect_tcp(cluster.nodes[0].http).unwrap();
-    write!(page, "GET /{question} HTTP/1.1\r\nHost: test\r\nConnection: close\r\n\r\n").unwrap();
+    write!(page, "GET /{question} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
+        .unwrap();
     let mut text = String::new();
     page.read_to_string(&mut text).unwrap();
     [text.starts_with("HTTP/1.1 200"), cluster.ctl_on(0, &["probe", question]).code == Some(0)]

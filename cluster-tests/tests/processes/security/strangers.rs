@@ -32,12 +32,36 @@ pub fn page(address: SocketAddr, path: &str) -> String {
 }
 
 fn page_within(address: SocketAddr, path: &str, limit: Duration) -> String {
+    page_of_host(address, "localhost", path, limit)
+}
+
+fn page_of_host(address: SocketAddr, host: &str, path: &str, limit: Duration) -> String {
     let mut stream = TcpStream::connect_timeout(&address, limit).expect("connect");
     stream.set_read_timeout(Some(limit)).expect("set a timeout");
-    write!(stream, "GET {path} HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n").expect("send");
+    write!(stream, "GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n")
+        .expect("send");
     let mut text = String::new();
     stream.read_to_string(&mut text).expect("read the page");
     text
+}
+
+/// A browser on the node's host sends the name of a foreign site, if that site has made its name lead to 127.0.0.1.
+#[test]
+fn a_foreign_site_in_a_local_browser_is_no_administrator() {
+    let cluster = Cluster::start();
+    let code = |host: &str, path: &str| {
+        page_of_host(cluster.nodes[0].http, host, path, LIMIT)["HTTP/1.1 ".len()..][..3].to_owned()
+    };
+    let own_name =
+        std::fs::read_to_string("/proc/sys/kernel/hostname").expect("read the host's name");
+    for host in ["localhost:4972", "LOCALHOST", "127.0.0.1:4972", "[::1]:4972", own_name.trim()] {
+        assert_eq!(code(host, "/status"), "200", "{host}");
+    }
+    for host in ["site.example:4972", "localhost.example", "127.0.0.1.example"] {
+        assert_eq!([code(host, "/status"), code(host, "/")], ["403", "403"], "{host}");
+        assert_eq!(code(host, "/metrics"), "200", "{host}");
+    }
+    cluster.finish();
 }
 
 /// Opens connections without end, sends only `greeting` on each, and keeps the last MANY of them open.

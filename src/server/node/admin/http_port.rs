@@ -4,7 +4,7 @@
 //! Load balancers may keep their connections open, but a connection is closed after two minutes without an answer.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -29,6 +29,8 @@ use crate::telemetry::access::{self, HttpClientPrivilege};
 
 /// Time limit for an HTTP connection without an answer. Longer than the interval of any monitoring.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+const LOCAL_ADDRESSES: [IpAddr; 2] =
+    [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
 
 /// The HTTP port, which accepts connections according to `UnknownConnectionSlots`.
 pub(crate) struct HttpPort {
@@ -84,10 +86,16 @@ impl HttpPort {
             debug!(self.log, "closing the oldest HTTP connection for a new one"; "new" => from,
                 "places" => SLOTS_PER_PORT);
         }
-        let is_listed = self.access_rules.administrators.contains(from.ip());
+        let by_address = match &self.access_rules.administrators {
+            Some(listed) if listed.contains(from.ip()) => HttpClientPrivilege::Administrator,
+            None if LOCAL_ADDRESSES.contains(&from.ip().to_canonical()) => {
+                HttpClientPrivilege::Local
+            }
+            _ => HttpClientPrivilege::Stranger,
+        };
         let Some(tls) = self.tls.clone() else {
             let ends = Box::pin(async { _ = place.await });
-            return Some(HttpStream::new(MaybeTlsStream::Plain(stream), is_listed, ends));
+            return Some(HttpStream::new(MaybeTlsStream::Plain(stream), by_address, ends));
         };
         let admission = self.ip_allowlist.clone();
         self.pending_tls_handshakes.spawn(async move {
@@ -102,7 +110,8 @@ impl HttpPort {
                     why = tls.until_refused(certificate) => admission.record_tls_denial(PortKind::Http, &caller, &why),
                 }
             });
-            Some((HttpStream::new(socket, is_listed || identity.is_some(), ends), from))
+            let privilege = identity.map_or(by_address, |_| HttpClientPrivilege::Administrator);
+            Some((HttpStream::new(socket, privilege, ends), from))
         });
         None
     }
@@ -143,7 +152,7 @@ impl axum::serve::Listener for HttpPort {
 
 impl Connected<IncomingStream<'_, HttpPort>> for HttpClientPrivilege {
     fn connect_info(stream: IncomingStream<'_, HttpPort>) -> HttpClientPrivilege {
-        HttpClientPrivilege { is_administrator: stream.io().is_administrator }
+        stream.io().privilege
     }
 }
 
@@ -151,16 +160,20 @@ type CloseSignal = BoxFuture<'static, ()>;
 
 pub(crate) struct HttpStream {
     stream: MaybeTlsStream,
-    is_administrator: bool,
+    privilege: HttpClientPrivilege,
     /// Resolves when the connection's slot is needed, or its certificate is no longer valid. None once it must close.
     close_signal: Option<CloseSignal>,
     idle_timer: Pin<Box<Sleep>>,
 }
 
 impl HttpStream {
-    fn new(stream: MaybeTlsStream, is_administrator: bool, ends: CloseSignal) -> HttpStream {
+    fn new(
+        stream: MaybeTlsStream,
+        privilege: HttpClientPrivilege,
+        ends: CloseSignal,
+    ) -> HttpStream {
         let idle_timer = Box::pin(sleep(IDLE_TIMEOUT));
-        HttpStream { stream, is_administrator, close_signal: Some(ends), idle_timer }
+        HttpStream { stream, privilege, close_signal: Some(ends), idle_timer }
     }
 
     fn fail_if_evicted_or_idle(&mut self, task: &mut Context<'_>) -> io::Result<()> {
