@@ -100,7 +100,9 @@ impl PackOutputWriter {
     }
 
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), DiskError> {
-        self.checksum.push(bytes);
+        if !self.is_second_pass() {
+            self.checksum.push(bytes);
+        }
         // A long record must not reach the disk in one piece.
         for piece in bytes.chunks(SYNC_INTERVAL_BYTES as usize) {
             let unsynced_bytes = if self.is_sync_due() { 0 } else { self.unsynced_bytes };
