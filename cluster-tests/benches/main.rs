@@ -24,13 +24,13 @@ mod pack_cluster;
 mod peers;
 mod proxy;
 mod recorder;
+mod request_floor;
 mod requests;
 mod sizes;
 mod support;
 mod tls;
 mod upkeep;
 mod versions;
-mod write_floor;
 
 use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser};
@@ -68,6 +68,12 @@ const BENCHES: [Bench; 29] = [
     ("peers", "web requests, beside stock Durus, ZEO and RelStorage", &[], peers::run),
     ("proxy", "what a proxy costs and gains", &["speed", "pauses", "clients"], proxy::run),
     ("recorder", "what the flight recorder costs", &[], recorder::run),
+    (
+        "request_floor",
+        "one client's requests, as multiples of their floors",
+        &[],
+        request_floor::run,
+    ),
     ("requests", "the requests of a web application", requests::PARTS, requests::run),
     ("sizes", "the life of a cluster with a very large file", &[], sizes::run),
     ("tls", "what TLS costs", &["failover", "clients", "storm"], tls::run),
@@ -78,7 +84,6 @@ const BENCHES: [Bench; 29] = [
         upkeep::run,
     ),
     ("versions", "this build beside the one in --old", &[], versions::run),
-    ("write_floor", "one client's write, as a multiple of its floor", &[], write_floor::run),
 ];
 
 fn main() {
@@ -98,6 +103,9 @@ fn main() {
     };
     if let Some(part) = options.parts.iter().find(|part| !parts.contains(&part.as_str())) {
         refuse(format!("the bench {name} has no part {part}; its parts are {parts:?}"));
+    }
+    if options.services {
+        cluster_tests::sessions::separate();
     }
     run(&options);
 }

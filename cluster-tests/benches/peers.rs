@@ -41,6 +41,7 @@ pub fn run(options: &Options) {
         format!("--stock={}", stock.address),
         format!("--libraries={}", libraries.display()),
         format!("--first-port={}", ports.port(1)),
+        format!("--sessions={}", if options.services { "separate" } else { "shared" }),
         format!("--rounds={}", options.rounds(ROUNDS)),
         format!("--seconds={}", options.seconds(SECONDS)),
     ];

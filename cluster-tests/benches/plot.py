@@ -1,34 +1,28 @@
 #!/usr/bin/env python3
-"""Draws the plot of BENCHMARKS.md from the output of two benches: `plot.py PEERS FAILOVER >comparison.svg`."""
+"""Draws the plot of BENCHMARKS.md from the medians of several runs: `plot.py RUN... >comparison.svg`."""
 
-import json
 import sys
-from pathlib import Path
+from statistics import median
+
+import ranges
 
 PANEL_WIDTH, PANEL_HEIGHT, COLUMNS = 290, 112, 3
 LABEL_WIDTH, BAR_WIDTH_MAX, ROW_HEIGHT = 86, 140, 19
 OURS, OTHERS = "#1f6feb", "#8c959f"
 
 
-def rows_of(path):
-    """The rows in the last line of a bench's output."""
-    return json.loads(Path(path).read_text().splitlines()[-1])["rows"]
-
-
-def request_panel(rows, workload, clients):
+def request_panel(rates, workload, clients):
     title = f"{workload}s a second, {clients} client{'s' * (clients > 1)}"
-    rows = [row for row in rows if (row["workload"], row["clients"]) == (workload, clients)]
-    return title, [(row["server"], row["per_s"]) for row in rows]
+    return title, [(key[2], median(own)) for key, own in rates.items() if key[:2] == (workload, clients)]
 
 
-def pause_panel(rows, title, fault):
-    pauses = {row["what"]: row["median_ms"] for row in rows}
+def pause_panel(pauses, title, fault):
     bars = [
-        ("packmaster", pauses[f"{fault}-with-leader, this build"]),
-        ("etcd", pauses[f"{fault}, etcd, default"]),
-        ("etcd, tuned", pauses[f"{fault}, etcd, 100 ms"]),
+        ("packmaster", f"{fault}-with-leader, this build"),
+        ("etcd", f"{fault}, etcd, default"),
+        ("etcd, tuned", f"{fault}, etcd, 100 ms"),
     ]
-    return f"{title}: pause in ms", bars
+    return f"{title}: pause in ms", [(label, median(pauses[(what,)])) for label, what in bars]
 
 
 def draw_panel(index, title, bars):
@@ -46,9 +40,9 @@ def draw_panel(index, title, bars):
     yield "</g>"
 
 
-def main(peers_path, failover_path):
-    requests = rows_of(peers_path)
-    pauses = rows_of(failover_path)
+def main(runs):
+    requests = ranges.collect(runs, "peers", "per_s")
+    pauses = ranges.collect(runs, "failover", "median_ms")
     panels = [
         request_panel(requests, "read", 1),
         request_panel(requests, "write", 1),
@@ -66,4 +60,4 @@ def main(peers_path, failover_path):
 
 
 if __name__ == "__main__":
-    main(*sys.argv[1:])
+    main(sys.argv[1:])

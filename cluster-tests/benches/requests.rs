@@ -8,7 +8,6 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use cluster_tests::cluster::{Builder, Cluster};
@@ -17,6 +16,7 @@ use cluster_tests::journal::median;
 use cluster_tests::lines::{Lines, Way};
 use cluster_tests::ports::Ports;
 use cluster_tests::proxy::Proxy;
+use cluster_tests::sessions::server_command;
 use cluster_tests::{python, stock};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -74,7 +74,7 @@ impl Servers {
         let nodes = Vec::from_iter(cluster.nodes.iter().map(|node| self.distant(node.peer)));
         let local_reads = ("proxy, max_staleness=100ms", &["--set", "max_staleness=100ms"][..]);
         for (name, args) in [("proxy", &[][..])].into_iter().chain(is_new.then_some(local_reads)) {
-            let proxy = Proxy::launch_with_nodes(&cluster, Command::new(build), &nodes, args);
+            let proxy = Proxy::launch_with_nodes(&cluster, server_command(build), &nodes, args);
             proxy.followed(&cluster);
             self.targets.push((format!("{prefix}{name}"), proxy.address.to_string()));
             self.proxies.push(proxy);

@@ -44,6 +44,10 @@ pub struct Options {
     /// The binary of another build, which takes turns with this one
     #[arg(long)]
     pub old: Vec<PathBuf>,
+    /// failover, peers, requests, request_floor: each server gets its own session, as a service does. Those servers
+    /// outlive a Ctrl-C
+    #[arg(long)]
+    pub services: bool,
     /// backup, files: size of the largest file, in megabytes
     #[arg(long)]
     pub mb: Option<u64>,

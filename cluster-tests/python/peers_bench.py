@@ -120,7 +120,7 @@ def start_server(cleanup, command, port, **options):
     raise SystemExit(f"{command} has ended with status {process.returncode}")
 
 
-def start_postgresql(cleanup, programs, directory, port):
+def start_postgresql(cleanup, programs, directory, port, **session):
     owner = {"user": "nobody"} if os.getuid() == 0 else {}
     if owner:
         shutil.chown(directory, "nobody")
@@ -131,7 +131,7 @@ def start_postgresql(cleanup, programs, directory, port):
 
     def start(nth, *arguments):
         command = [programs / "postgres", "-D", f"copy{nth}", "-h", common.HOST, "-p", str(port + nth), "-k", ""]
-        start_server(cleanup, [*command, *arguments], port + nth, cwd=directory, **owner)
+        start_server(cleanup, [*command, *arguments], port + nth, cwd=directory, **owner, **session)
         while run("pg_isready", "-h", common.HOST, "-p", str(port + nth), "-U", "bench").returncode == 1:
             time.sleep(0.1)
 
@@ -155,6 +155,7 @@ def main(cleanup):
     parser.add_argument("--stock", required=True)
     parser.add_argument("--libraries", required=True, help="the directory with ZODB, ZEO and RelStorage")
     parser.add_argument("--first-port", type=int, required=True, help="the first of four free ports")
+    parser.add_argument("--sessions", choices=["shared", "separate"], required=True, help="of the servers")
     parser.add_argument("--rounds", type=int, required=True)
     parser.add_argument("--seconds", type=float, required=True)
     options = parser.parse_args()
@@ -164,11 +165,12 @@ def main(cleanup):
     directory = Path(cleanup.enter_context(tempfile.TemporaryDirectory(dir="/var/tmp")))
     servers = {"packmaster": options.proxy, "stock Durus": options.stock, "ZEO": options.first_port}
     zeo = [sys.executable, "-m", "ZEO.runzeo", "-a", f"{common.HOST}:{options.first_port}", "-f", directory / "zeo.fs"]
-    start_server(cleanup, zeo, options.first_port, env={**os.environ, "PYTHONPATH": options.libraries})
+    session = {"start_new_session": options.sessions == "separate"}
+    start_server(cleanup, zeo, options.first_port, env={**os.environ, "PYTHONPATH": options.libraries}, **session)
     initdb = shutil.which("initdb") or max(Path("/usr/lib/postgresql").glob("*/bin/initdb"), default=None)
     if initdb:
         servers["RelStorage"] = options.first_port + 1
-        start_postgresql(cleanup, Path(initdb).resolve().parent, directory, servers["RelStorage"])
+        start_postgresql(cleanup, Path(initdb).resolve().parent, directory, servers["RelStorage"], **session)
     clients = {server: start_clients(server, address) for server, address in servers.items()}
     rows = []
     for workload, count in [("read", 1), ("read", CLIENTS), ("write", 1), ("write", CLIENTS)]:

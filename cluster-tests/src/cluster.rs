@@ -29,6 +29,7 @@ use crate::disks::{AS_SERVICE_USER, FileSystem, SERVICE_USER, SlowDisk, SmallDis
 use crate::lines::{Lines, Way};
 use crate::net::Net;
 use crate::ports::{BLOCK, Ports};
+use crate::sessions::server_command;
 use crate::status::Status;
 use crate::stock;
 use crate::wait::{self, LIMIT, LONG_LIMIT};
@@ -181,8 +182,8 @@ impl Certificates {
 
 /// Builds a command for `program`, on another host if `host` is not empty (see `Node::host`).
 pub fn command_on(host: &[String], program: &Path) -> Command {
-    let Some((first, rest)) = host.split_first() else { return Command::new(program) };
-    let mut command = Command::new(first);
+    let Some((first, rest)) = host.split_first() else { return server_command(program) };
+    let mut command = server_command(first);
     command.args(rest).arg(program);
     command
 }

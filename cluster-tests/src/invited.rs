@@ -13,6 +13,7 @@ use tempfile::TempDir;
 use crate::binary::packmaster;
 use crate::child::{Limited, Pipe, Running};
 use crate::ports::Ports;
+use crate::sessions::server_command;
 use crate::stock;
 use crate::wait::LONG_LIMIT;
 
@@ -109,7 +110,7 @@ impl InvitedCluster {
         let dir = self.dir.path().join(name);
         fs::create_dir_all(&dir).expect("create a directory");
         let log = dir.with_extension("log");
-        let mut command = Command::new(&self.program);
+        let mut command = server_command(&self.program);
         command
             .args(words.split(' '))
             .current_dir(dir)

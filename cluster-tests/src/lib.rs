@@ -29,6 +29,7 @@ pub mod ports;
 pub mod proxy;
 pub mod python;
 pub mod seed;
+pub mod sessions;
 pub mod status;
 pub mod stock;
 pub mod stock_client;

@@ -18,6 +18,7 @@ use anyhow::{Context, Result, ensure};
 use crate::child::{Limited, Running};
 use crate::client::Client;
 use crate::fixture::print;
+use crate::sessions::server_command;
 use crate::wait;
 
 const VERSION: &str = "4.3";
@@ -100,7 +101,7 @@ impl Server {
 
 /// The command `durus -s` for a file. The caller adds the address.
 pub fn command(file: &Path) -> Command {
-    let mut command = Command::new(python());
+    let mut command = server_command(python());
     command.args(["-m", "durus", "-s", "--logginglevel=50"]);
     command.arg(format!("--file={}", file.display()));
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());

@@ -15,6 +15,7 @@ use cluster_tests::child::{Limited, Running};
 use cluster_tests::clock::monotonic;
 use cluster_tests::journal::longest_gap;
 use cluster_tests::ports::Ports;
+use cluster_tests::sessions::server_command;
 use cluster_tests::stock;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -94,7 +95,7 @@ impl Etcd {
         let all: Vec<String> = (0..MEMBERS).map(|n| format!("m{n}={}", url(MEMBERS + n))).collect();
         for n in 0..MEMBERS {
             let (client, peer) = (url(n), url(MEMBERS + n));
-            let mut member = Command::new("etcd");
+            let mut member = server_command("etcd");
             // Variables ETCD_* would change the settings.
             member.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
             member.args(["--name", &format!("m{n}"), "--initial-cluster", &all.join(",")]);

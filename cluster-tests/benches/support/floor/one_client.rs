@@ -1,4 +1,4 @@
-//! The messages and the syncs that one client's write through a proxy needs, and nothing else.
+//! The messages and the syncs that one client's requests through a proxy need, and nothing else.
 //!
 //! A proxy, a master and two slaves are threads that sleep in blocking calls. The proxy answers like `floor`, with two
 //! exceptions. For the command `S`, it first exchanges one byte with the master and with one other voter. It passes the
