@@ -27,8 +27,8 @@ pub struct Listener {
 pub struct HttpAccessRules {
     /// Paths for everybody who may connect. All others are for administrators.
     pub open: Vec<String>,
-    /// Readers from these networks are administrators without a certificate. None: those on this host are.
-    pub administrators: Option<Networks>,
+    /// Readers from these networks are administrators without a certificate.
+    pub administrators: Networks,
     pub tls: Option<PortFiles>,
 }
 
@@ -94,10 +94,12 @@ pub(super) fn check_http(raw: RawHttp) -> Result<HttpAccessRules, ConfigError> {
         );
         return Err(bad_key("http.open", why));
     }
-    let has_ca = raw.tls.as_ref().is_some_and(|tls| tls.ca.is_some());
-    let listed = raw.administrators.map(|given| given.0).or_else(|| has_ca.then(Vec::new));
-    let parse = |listed: Vec<String>| Networks::parse_list("http.administrators", &listed);
-    let administrators = listed.map(parse).transpose()?;
+    let administrators = match raw.administrators {
+        Some(given) => given.0,
+        None if raw.tls.as_ref().is_some_and(|tls| tls.ca.is_some()) => Vec::new(),
+        None => vec!["127.0.0.1".into(), "::1".into()],
+    };
+    let administrators = Networks::parse_list("http.administrators", &administrators)?;
     Ok(HttpAccessRules { open, administrators, tls: raw.tls })
 }
 

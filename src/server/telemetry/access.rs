@@ -37,7 +37,7 @@ const FORBIDDEN_MESSAGE: &str = "This page is for administrators. On the node's 
 #[derive(Clone, Copy)]
 pub(crate) enum HttpClientPrivilege {
     Stranger,
-    /// It is on this host, where it may be a browser that runs the script of a foreign site.
+    /// Its address is listed, but it is on this host, where it may be a browser that runs a foreign site's script.
     Local,
     Administrator,
 }

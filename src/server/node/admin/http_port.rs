@@ -4,7 +4,7 @@
 //! Load balancers may keep their connections open, but a connection is closed after two minutes without an answer.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -29,8 +29,6 @@ use crate::telemetry::access::{self, HttpClientPrivilege};
 
 /// Time limit for an HTTP connection without an answer. Longer than the interval of any monitoring.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
-const LOCAL_ADDRESSES: [IpAddr; 2] =
-    [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
 
 /// The HTTP port, which accepts connections according to `UnknownConnectionSlots`.
 pub(crate) struct HttpPort {
@@ -86,12 +84,10 @@ impl HttpPort {
             debug!(self.log, "closing the oldest HTTP connection for a new one"; "new" => from,
                 "places" => SLOTS_PER_PORT);
         }
-        let by_address = match &self.access_rules.administrators {
-            Some(listed) if listed.contains(from.ip()) => HttpClientPrivilege::Administrator,
-            None if LOCAL_ADDRESSES.contains(&from.ip().to_canonical()) => {
-                HttpClientPrivilege::Local
-            }
-            _ => HttpClientPrivilege::Stranger,
+        let by_address = match from.ip().to_canonical() {
+            ip if !self.access_rules.administrators.contains(ip) => HttpClientPrivilege::Stranger,
+            ip if ip.is_loopback() => HttpClientPrivilege::Local,
+            _ => HttpClientPrivilege::Administrator,
         };
         let Some(tls) = self.tls.clone() else {
             let ends = Box::pin(async { _ = place.await });
