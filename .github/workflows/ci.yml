@@ -1,4 +1,4 @@
-# The stages of .ci/run, for each change.
+# The stages of .ci/run, for each change. Each has its own machine here, so there is time for `thorough` too.
 name: CI
 
 on:
