@@ -97,6 +97,7 @@ def standby(play, prometheus):
     (later_format / 'object').touch()
     prometheus.expect('ArchiveBehind')
     (later_format / 'object').unlink()
+    later_format.rmdir()
     play.follower.terminate()
     prometheus.expect('ReplicaDown')
     play.follower.wait()
