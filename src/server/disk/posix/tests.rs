@@ -318,7 +318,7 @@ fn a_cached_read_does_not_wait_for_the_disk() {
         return println!("this file system cannot tell");
     }
     // The kernel starts a read of the disk, and succeeds if that ends before it looks again, as it may each time on a
-    // virtual disk. So the kernel's own call is the control: a read that waits is one that never fails while that does.
+    // virtual disk. So `read_cached` must fail at least once, unless the kernel's own call hardly ever fails.
     let evict = || fadvise(&same, 0, None, Advice::DontNeed).unwrap();
     let mut kernel_refusals = 0;
     for _ in 0..5000 {
