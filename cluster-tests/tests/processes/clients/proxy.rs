@@ -147,8 +147,9 @@ fn long_run_thousands_of_clients_share_one_link_one_load_and_one_block_of_oids()
     idle.iter_mut().for_each(|client| _ = client.load_all(&[1]).unwrap());
     assert!(proxy.resident_bytes() < 300 << 20);
 
-    let wanted = json!({"connected": [{"name": "web1 (127.0.0.1)", "node": "n1", "clients": 5000, "certificate": null}],
-        "silent": 0});
+    let web1 = json!({"name": "web1 (127.0.0.1)", "node": "n1", "clients": 5000, "certificate": null,
+        "reaches": ["n1"]});
+    let wanted = json!({"connected": [web1], "silent": 0});
     wait_until(&cluster, "the proxy in the status", || proxies(&cluster) == wanted);
     for text in
         [cluster.type_line("packmaster ctl status --all").stdout, page(cluster.nodes[0].http, "/")]

@@ -70,14 +70,15 @@ fn live(cluster: &mut Cluster, how: usize) {
 #[ignore = "the long run"]
 fn long_run_ten_clusters_in_a_row_start_on_copies_of_one_file() {
     let dir = TempDir::new().expect("create a directory");
-    let file = dir.path().join("copy.durus");
+    // A file that was imported once is not imported again, so each copy has its own name.
+    let copy = |generation: usize| dir.path().join(format!("copy{generation}.durus"));
     let mut stored = 0;
     let mut epochs = Vec::new();
     for generation in 0..GENERATIONS {
         let nodes = if generation % 2 == 0 { 3 } else { 1 };
         let mut builder = Builder::default().nodes(nodes);
         if generation > 0 {
-            builder = builder.import(&file);
+            builder = builder.import(&copy(generation - 1));
         }
         let mut cluster = builder.start();
         assert_eq!(add(&at(cluster.nodes[0].durus), stored), numbers(stored));
@@ -87,7 +88,7 @@ fn long_run_ten_clusters_in_a_row_start_on_copies_of_one_file() {
         assert_eq!(add(&at(cluster.nodes[last].durus), stored), numbers(stored));
         stored += 1;
         epochs.push(cluster.wait_level().epoch);
-        let current = cluster.nodes[last].file();
+        let (current, file) = (cluster.nodes[last].file(), copy(generation));
         cluster.finish_keeping(|| {
             fs::copy(&current, &file).expect("copy the node's file");
         });
