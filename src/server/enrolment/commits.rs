@@ -145,29 +145,26 @@ fn visit_transactions(
     Ok(())
 }
 
-/// The last transaction that has changed the data, as far as a few short reads show it. Otherwise the last one of any
-/// kind, with its epoch, since packs may have removed that change.
+/// The last transaction that has changed the data. If a few short reads do not show it, as after packs, the oldest one
+/// that they show: a file that has this transaction also has that change.
 pub(crate) fn newest_known(disk: &dyn Disk) -> Option<TransactionEnd> {
     if disk.exists(RECOVERING).ok()? {
         return None;
     }
     let files = files_newest_first(disk).ok()?;
-    let mut transactions = files
-        .iter()
-        .flat_map(|it| last_transactions(&it.file))
-        .take(TRANSACTIONS_AT_END_MAX)
-        .peekable();
-    let last = (*transactions.peek()?)?;
-    let (epoch, meta) = transactions
-        .map_while(|meta| meta)
-        .find(is_change)
-        .map_or((last.epoch.0, last), |meta| (0, meta));
-    Some(TransactionEnd {
-        epoch,
-        seq: meta.seq.0,
-        time_us: meta.time_us,
-        ..TransactionEnd::default()
-    })
+    let newest_first = files.iter().flat_map(|it| last_transactions(&it.file));
+    let mut oldest = None;
+    for meta in newest_first.take(TRANSACTIONS_AT_END_MAX).map_while(|meta| meta) {
+        oldest = Some(TransactionEnd {
+            seq: meta.seq.0,
+            time_us: meta.time_us,
+            ..TransactionEnd::default()
+        });
+        if is_change(&meta) {
+            break;
+        }
+    }
+    oldest
 }
 
 fn is_change(meta: &TxMeta) -> bool {

@@ -57,6 +57,10 @@ fn put_back(hosts: &mut Hosts, how: &str) -> Terminal {
 }
 
 fn assert_stopped(hosts: &Hosts, evidence: &str) {
+    assert_stopped_with(hosts, evidence, "early");
+}
+
+fn assert_stopped_with(hosts: &Hosts, evidence: &str, value: &str) {
     let status = hosts.wait_until(0, evidence, |status: &Status| {
         status.problems.iter().any(|it| it.code == "commits_missing" && it.text.contains(evidence))
     });
@@ -65,7 +69,7 @@ fn assert_stopped(hosts: &Hosts, evidence: &str) {
     hosts.refuses(0, "packmaster ctl pack", "missing commits");
     hosts.refuses(0, "packmaster leave", "missing commits");
     hosts.refuses(0, "packmaster ctl backup . --keep 1", "--allow-stale");
-    assert_eq!(hosts.type_in(0, &get("2972")), "early");
+    assert_eq!(hosts.type_in(0, &get("2972")), value);
 }
 
 fn assert_continues_with(hosts: &Hosts, value: &str) {
@@ -210,6 +214,26 @@ fn a_proxy_that_the_copy_does_not_know_shows_the_loss() {
     accept(&hosts);
     wait::until_ok("the proxy", || hosts.attempt(APP, &set("2972", "'accepted'")));
     assert_continues_with(&hosts, "accepted");
+}
+
+/// Both directories have equally many commits, and no file of the copy has its last one any more.
+#[test]
+fn the_marker_shows_a_commit_of_a_copy_when_the_original_is_back() {
+    let Some(mut hosts) = prepared() else { return };
+    let node = put_back(&mut hosts, OLD_DISK);
+    commit(&hosts, 0, "other");
+    hosts.type_in(0, "packmaster ctl pack --wait && packmaster ctl pack --wait");
+    wait::until_ok("the end of the first file", || {
+        hosts.attempt(0, &format!("test ! -e {DATA}/g00000001.durus"))
+    });
+    node.stop();
+    // The copy itself lacks nothing.
+    let node = hosts.serve();
+    wait::until_ok("a good check", || hosts.attempt(0, "packmaster status --check"));
+    node.stop();
+
+    let _node = put_back(&mut hosts, RIGHT_DIRECTORY);
+    assert_stopped_with(&hosts, "when it last exited", "late");
 }
 
 #[test]

@@ -28,7 +28,7 @@ use crate::system::{is_same_file, normalise_path, parent, with_suffix};
 
 const MARKER_TEXT: &str =
     "A node takes no commits if it starts in this directory without this one.\n";
-/// Followed by the disk's id, the seq and the time. A transaction that need not be a commit also has its epoch.
+/// Followed by the disk's id, the seq and the time.
 const COMMIT_KEY: &str = "last commit: ";
 
 /// The marker of one data directory. It need not exist.
@@ -72,9 +72,7 @@ impl LastCommitMark {
             let _ = fs::remove_file(&self.path);
         } else if let Some(end) = newest_known(disk).filter(|_| is_complete) {
             let id = u128::from_be_bytes(directory.known.disk_uuid);
-            let epoch = if end.epoch == 0 { String::new() } else { format!(" {}", end.epoch) };
-            let line =
-                format!("{MARKER_TEXT}{COMMIT_KEY}{id:032x} {} {}{epoch}\n", end.seq, end.time_us);
+            let line = format!("{MARKER_TEXT}{COMMIT_KEY}{id:032x} {} {}\n", end.seq, end.time_us);
             let _ = durable::write(
                 &self.path,
                 [line.into(), markers::data_line(&self.data)].concat(),
@@ -102,8 +100,8 @@ fn read_markers(place: &Path, data: &Path, disk_id: u128) -> impl Iterator<Item 
             marker.field(COMMIT_KEY).filter(|_| marked == data || is_same_file(marked, data))?;
         let numbers = line.to_str()?.strip_prefix(&format!("{disk_id:032x} "))?.split(' ');
         let mut numbers = numbers.map_while(|number| number.parse().ok());
-        let (seq, time_us, epoch) = (numbers.next()?, numbers.next()?, numbers.next().unwrap_or(0));
-        let end = TransactionEnd { epoch, seq, time_us, ..TransactionEnd::default() };
+        let (seq, time_us) = (numbers.next()?, numbers.next()?);
+        let end = TransactionEnd { seq, time_us, ..TransactionEnd::default() };
         Some(evidence(Source::Marker, &entry.path(), end))
     })
 }
@@ -117,8 +115,7 @@ fn read_stand_in(record: &Path, disk_id: u128) -> Option<LossEvidence> {
 }
 
 fn evidence(source: Source, path: &Path, end: TransactionEnd) -> LossEvidence {
-    let kind = if end.epoch == 0 { Kind::Commit } else { Kind::Transaction }.into();
-    let name = path.display().to_string();
+    let (kind, name) = (Kind::Commit.into(), path.display().to_string());
     LossEvidence { source: source.into(), name, kind, end: Some(end), ..LossEvidence::default() }
 }
 
