@@ -40,8 +40,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use packmaster_proto::admin::AdminRequest;
 use packmaster_proto::admin::admin_request::Verb;
-use packmaster_proto::control::TransactionEnd;
 use packmaster_proto::control::{Member, MemoryLimit};
+use packmaster_proto::proxy::SeenTransaction;
 use slog::Logger;
 
 use self::block::ProxyOidPool;
@@ -98,8 +98,8 @@ pub struct Proxy {
     rollback_probe: Option<reset::EpochResetProbe>,
     /// The newest epoch when an administrator accepted a rollback. Its loss need not be reported.
     given_up_epoch: Option<Epoch>,
-    /// The last transaction that a node has sent. It outlasts the enrollment, and tells a single node of a loss.
-    last_seen: Option<TransactionEnd>,
+    /// It outlasts the enrollment, and tells a single node of a loss.
+    last_seen: Option<SeenTransaction>,
     /// A node refuses this proxy because their clusters have different names.
     is_refused_by_other_cluster: bool,
     cache: ProxyRecordCache,

@@ -165,7 +165,7 @@ impl Proxy {
         }
         let (origin, _) = self.nodes.cluster_id_and_epoch();
         ping.seen =
-            self.last_seen.map(|last| Box::new(pb::SeenTransaction { origin, last: Some(last) }));
+            self.last_seen.clone().map(|seen| Box::new(pb::SeenTransaction { origin, ..seen }));
         if self.nodes.reaches_only_other_cluster(self.now) {
             ping.stray.clone_from(&self.setup.name);
         }
@@ -433,7 +433,19 @@ impl Proxy {
 
     // ---- from the node's file ----
 
+    /// The start of an epoch replaces no commit, since only a commit tells two histories of equal length apart.
+    fn remember_last_commit(&mut self, feed: &pb::Feed) {
+        let has_objects = |change: &pb::Change| !change.oids.is_empty();
+        let may_have_commit = feed.gap.is_some() || feed.changes.iter().any(has_objects);
+        if feed.last.is_some() && (may_have_commit || self.last_seen.is_none()) {
+            let is_commit = feed.changes.last().is_some_and(has_objects);
+            self.last_seen =
+                Some(pb::SeenTransaction { last: feed.last, is_commit, ..Default::default() });
+        }
+    }
+
     fn on_feed(&mut self, feed: pb::Feed) -> Result<(), LinkError> {
+        self.remember_last_commit(&feed);
         if let Some(gap) = feed.gap {
             self.on_feed_gap(gap)?;
         }
@@ -454,7 +466,6 @@ impl Proxy {
             sessions.on_transaction_visible(position.seq, &oids, commit_id);
         }
         position.chain = Chain::from_slice(&feed.chain);
-        self.last_seen = feed.last.or(self.last_seen);
         if let Some(last) = &feed.last {
             sessions.set_newest_transaction(last.into());
         }

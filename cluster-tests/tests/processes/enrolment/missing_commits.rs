@@ -236,6 +236,26 @@ fn the_marker_shows_a_commit_of_a_copy_when_the_original_is_back() {
     assert_stopped_with(&hosts, "when it last exited", "late");
 }
 
+/// Both directories have equally many commits, and the copy has ended with the start of an epoch.
+#[test]
+fn a_proxy_shows_a_commit_of_a_copy_when_the_original_is_back() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let node = hosts.serve();
+    hosts.proxy(0).stop();
+    prepare(&mut hosts, node, |hosts| commit(hosts, 0, "late"));
+    let node = put_back(&mut hosts, OLD_DISK);
+    let _proxy = hosts.start(APP, "packmaster join");
+    wait::until_ok("the proxy", || hosts.attempt(APP, &get("2972")));
+    commit(&hosts, APP, "other");
+    node.stop();
+    let node = hosts.serve();
+    assert_eq!(wait::until_ok("the proxy", || hosts.attempt(APP, &get("2972"))), "other");
+    node.stop();
+
+    let _node = put_back(&mut hosts, &format!("rm .*.exited-*; {RIGHT_DIRECTORY}"));
+    assert_stopped_with(&hosts, "a proxy has seen", "late");
+}
+
 #[test]
 fn a_stand_in_of_release_0_9_counts_if_it_has_later_commits() {
     let Some(mut hosts) = prepared() else { return };

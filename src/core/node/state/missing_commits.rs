@@ -267,7 +267,8 @@ pub fn on_seen_by_proxy(proxy: &str, seen: &SeenTransaction, cx: &mut Context) {
     let is_own =
         cx.missing_commits.sole_member.is_some_and(|own| own.origin[..] == seen.origin[..]);
     if let Some(end) = seen.last.filter(|_| is_own) {
-        let evidence = evidence_of(Source::Proxy, proxy, Kind::Transaction, end);
+        let kind = if seen.is_commit { Kind::Commit } else { Kind::Transaction };
+        let evidence = evidence_of(Source::Proxy, proxy, kind, end);
         update(cx, |missing, shelf, now| missing.add_if_lacking(evidence, shelf, now));
     }
 }
