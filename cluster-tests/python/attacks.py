@@ -5,6 +5,7 @@ certificate that an attack names.
 """
 
 import json
+import os
 import re
 import select
 import socket
@@ -18,13 +19,14 @@ from target import connect, context, ctl, get, log, receive, reload, shell, unti
 
 # Fields of Hello, with its lanes.
 VERSION, CLUSTER, NODE, BOOT, DISK, LANE, TOKEN, SHOWN, REFUSED, MEMBER, MEMBERS = 1, 2, 3, 4, 5, 6, 7, 8, 9, 11, 12
+PROGRAM_VERSION = 19
 LIVE, REQUESTS = 1, 3
 # Fields of PeerMessage.
 RAFT, FENCE, APPEND, APPEND_REPLY = 1, 3, 20, 21
 # Fields of AdminRequest.
 ASKED_BY, STATUS, PROMOTE, PAUSE, SET, REMOVE, FILES = 2, 10, 11, 14, 21, 26, 30
 
-TOOL = {VERSION: 1}
+TOOL = {VERSION: 1, PROGRAM_VERSION: shell("packmaster --version").split()[1]}
 ADMIN, CLIENT = "admin-tester", "client-web"
 # The first may connect but is no administrator; the second is in no list.
 NEIGHBOUR, OUTSIDER = "127.0.0.2", "127.0.0.9"
@@ -108,7 +110,7 @@ def closed(connection, data=b"", end=False):
 
 def hello_of(node):
     own = greet(peer(ADMIN, node), TOOL)
-    return {field: own[field] for field in [VERSION, CLUSTER, NODE, BOOT, DISK]}
+    return {field: own[field] for field in [VERSION, PROGRAM_VERSION, CLUSTER, NODE, BOOT, DISK]}
 
 
 def make_certificates():
@@ -138,7 +140,8 @@ def forge_history():
     history = json.dumps(ctl("history"))
     assert "[2JFORGED" in history and not re.search(r"\\u001b|\\nFORGED", history), history
     assert not re.search("\x1b|\nFORGED", log())
-    return "recorded as " + re.findall(f'"asked_by": "((?:oskar|{HOST} .claims rootF)[^"]*)', history)[0]
+    name = next(entry["asked_by"] for entry in ctl("history")["decisions"] if "FORGED" in entry["why"])
+    return "recorded as " + ("its own user" if name.endswith(f"(uid {os.getuid()})") else name)
 
 
 def make_n1_master():
