@@ -14,6 +14,8 @@ pub(super) struct File {
     /// Length of the file in bytes.
     pub(super) len: usize,
     pub(super) seal: Option<Hash>,
+    /// The last seal that was readable, and its end.
+    former_seal: Option<(Tx, usize)>,
     pub(super) generation: u64,
     pub(super) cut: u64,
     /// After a restore: the epoch of the transactions that the restore has discarded.
@@ -79,11 +81,19 @@ pub(super) fn read_on(
         file.last = (0, 0);
         match file.txs.last() {
             Some((_, end, _)) => file.parsed_to = *end,
-            None => *file = File::default(),
+            None => *file = File { former_seal: file.former_seal.take(), ..File::default() },
         }
     }
     if file.seal.is_none() {
-        let Some((tx, end, objects)) = sealed(bytes, is_known) else { return found };
+        // A node that starts by its saved index does not read the seal. The next transaction proves which one it was.
+        let is_continued =
+            |(seal, end): &(Tx, usize)| parse::transaction(bytes, *end, Some(seal.chain)).is_ok();
+        let former =
+            || file.former_seal.clone().filter(is_continued).map(|(tx, end)| (tx, end, None));
+        let Some((tx, end, objects)) = sealed(bytes, is_known).or_else(former) else {
+            return found;
+        };
+        file.former_seal = Some((tx.clone(), end));
         let Kind::Seal { generation, cut, .. } = tx.kind else { return found };
         (file.seal, file.generation, file.cut, file.parsed_to) =
             (Some(tx.chain), generation, cut, end);
