@@ -5,7 +5,7 @@ use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::fixture::print;
 use cluster_tests::stock_client::StockClient;
 use packmaster_core::admin::model::Status;
-use packmaster_core::admin::problems::Problem;
+use packmaster_core::admin::problems::{Problem, Severity};
 use serde_json::Value;
 
 use crate::copies::own_archive::{archived, set};
@@ -307,7 +307,12 @@ fn long_run_a_cluster_of_release_0_4_gets_the_command_and_can_still_go_back() {
     let problem = wait_problem(&cluster, "pack_needed");
     assert_eq!(packs_started(&cluster), 0);
     cluster.type_line(&problem.advice).done();
-    wait_no_problem(&cluster);
+    // The peer port of an old directory stays open, which fails the check.
+    cluster.wait_for("the end of the other problems", |cluster| {
+        let status: Status = serde_json::from_str(&cluster.ctl(&["status"]).stdout).ok()?;
+        let failing = status.problems.iter().filter(|it| it.severity != Severity::Info);
+        failing.map(|it| &it.code).eq(["peer_port_unchecked"]).then_some(())
+    });
     assert!(cluster.terminate(0).success());
     cluster.launch_by(0, std::process::Command::new(&old));
     cluster.old_ctl = Some(old);
