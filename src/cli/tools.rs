@@ -7,6 +7,7 @@ pub(crate) mod from_archive;
 mod help_groups;
 pub mod manual;
 pub(crate) mod moments;
+pub(crate) mod new_file;
 pub mod playground;
 pub mod proxy;
 pub mod replay;

@@ -7,3 +7,4 @@ pub mod playground;
 pub mod shelf_commands;
 pub mod shelf_interop;
 pub mod sqlite_import;
+mod work_files;

@@ -33,7 +33,7 @@ def count():
 def start():
     return subprocess.Popen([sys.argv[1], 'shelf', 'import', 's ?#%.sqlite', 'new.durus'], stdout=subprocess.DEVNULL)
 def gathered():
-    try: return os.path.getsize('new.durus.loose')
+    try: return os.path.getsize('new.durus.packmaster-objects.loose')
     except FileNotFoundError: return 0
 def imported():
     new = Connection(FileStorage('new.durus', readonly=True)).get_root()

@@ -29,7 +29,7 @@ use packmaster_server::enrolment::records::Records;
 use packmaster_server::enrolment::{copy, mount_mark, original};
 use packmaster_server::node::datadir::last_commit::lacks_last_commit_of;
 use packmaster_server::report::ReportOption;
-use packmaster_server::system::{user_name, with_suffix};
+use packmaster_server::system::user_name;
 use packmaster_server::{errln, outln};
 use tempfile::TempPath;
 
@@ -40,7 +40,7 @@ use super::{
 use crate::client::host::{self, Purpose, RunningNode};
 use crate::client::process;
 use crate::client::units::SystemdUnit;
-use crate::tools::destination::check_new_file_path;
+use crate::tools::new_file::{Reservation, work_file_name};
 use crate::tools::shelf::past::{self, PointInTime};
 use crate::tools::shelf::{export, verify};
 use crate::tools::{open_read_only, own_command_replacing, split_dir_and_name};
@@ -99,11 +99,11 @@ fn dissolve_cluster_and_export(home: EnrolmentDirectory, file: PathBuf, args: &A
     let is_old_path =
         imported.as_ref().is_some_and(|it| original::resolve(&it.path) == original::resolve(&file));
     let file = if is_old_path { original::resolve(&file) } else { file };
-    if !(is_old_path && original::is_dead_link(&file)) {
-        check_new_file_path(&file)?;
-    }
-    tempfile::tempfile_in(split_dir_and_name(&file)?.0)
-        .with_context(|| format!("cannot write {}: name another file", file.display()))?;
+    let _reservation = if is_old_path && original::is_dead_link(&file) {
+        Reservation::of(&file)?
+    } else {
+        Reservation::of_new_file(&file)?
+    };
     let mut leftovers = Leftovers::load_saved(&home);
     let mut trial = None;
     if let Some(node) = host::running_in(&home) {
@@ -240,12 +240,13 @@ fn run_trial_export(home: &EnrolmentDirectory, file: &Path) -> Result<Export> {
 
 /// Also verifies the chain of the node's file.
 fn export_beside(home: &EnrolmentDirectory, file: &Path) -> Result<Export> {
-    let file = TempPath::try_from_path(with_suffix(file, ".trial"))?;
+    let (directory, name) = split_dir_and_name(file)?;
+    let name = &work_file_name(name, "trial");
+    let file = TempPath::try_from_path(directory.join(name))?;
     // An interrupted command may have left that file behind.
     let _ = std::fs::remove_file(&file);
     let objects = past::locate_objects_as_of(&home.path().join(CURRENT), &PointInTime::default())?;
     let (state, chain) = (past::describe(&objects), objects.reached().chain());
-    let (directory, name) = split_dir_and_name(&file)?;
     let disk = PosixDisk::new(directory).for_copies().writing_behind();
     let length = if objects.oids().next().is_some() {
         export::write(objects, &disk, name)?.base_len

@@ -9,14 +9,13 @@ use anyhow::{Context, Result, bail};
 use indicatif::{HumanBytes, ProgressBar};
 use packmaster_core::pack::layout::ObjectLocations;
 use packmaster_core::pack::{BuildBaseJob, FinishedBase, Job, JobOutcome, JobStepResult};
-use packmaster_core::replica::partial_file_name;
 use packmaster_core::shelf::empty_base;
 use packmaster_core::storage::Disk;
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::outln;
 
 use super::past::{self, PointInTime};
-use crate::tools::destination::check_new_file_path;
+use crate::tools::new_file::{Reservation, work_file_name};
 use crate::tools::{bar_style, split_dir_and_name};
 
 #[derive(Debug, clap::Args)]
@@ -29,7 +28,7 @@ pub struct Args {
 }
 
 pub fn export(args: &Args) -> Result<()> {
-    check_new_file_path(&args.dest)?;
+    let _reservation = Reservation::of_new_file(&args.dest)?;
     let (dir, name) = split_dir_and_name(&args.dest)?;
     let dest = args.dest.display();
     let objects = past::locate_objects_as_of(&args.file, &args.at)?;
@@ -43,6 +42,11 @@ pub fn export(args: &Args) -> Result<()> {
         built.removed.len()
     );
     Ok(())
+}
+
+/// The name that a new file has until it is complete.
+pub(super) fn partial_file_name(name: &str) -> String {
+    work_file_name(name, "part")
 }
 
 /// Packs these objects into a new plain file. The file gets its name when it is complete and durable.

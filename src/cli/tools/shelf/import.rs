@@ -15,7 +15,6 @@ use std::sync::Arc;
 use anyhow::{Context, Result, bail};
 use indicatif::HumanBytes;
 use packmaster_core::pack::{BuildBaseJob, FinishedBase};
-use packmaster_core::replica::partial_file_name;
 use packmaster_core::shelf::{OffsetMapLayout, PREFIX, check_record, refs};
 use packmaster_core::storage::{Disk, DiskFile};
 use packmaster_core::types::Oid;
@@ -24,9 +23,9 @@ use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::outln;
 use roaring::RoaringTreemap;
 
-use super::export::build_and_rename;
+use super::export::{build_and_rename, partial_file_name};
 use crate::client::durus::{DurusClient, LoadResponse};
-use crate::tools::destination::check_new_file_path;
+use crate::tools::new_file::{Reservation, work_file_name};
 use crate::tools::split_dir_and_name;
 
 mod dfs20;
@@ -47,7 +46,7 @@ pub struct Args {
 }
 
 pub fn import(args: &Args) -> Result<()> {
-    check_new_file_path(&args.dest)?;
+    let _reservation = Reservation::of_new_file(&args.dest)?;
     let (dir, name) = split_dir_and_name(&args.dest)?;
     let dest = args.dest.display();
     let disk = PosixDisk::new(dir).for_copies().writing_behind();
@@ -59,7 +58,7 @@ pub fn import(args: &Args) -> Result<()> {
 
 /// Creates a plain file with the objects of `source`. The file gets its name when it is complete and durable.
 pub fn import_into_plain_file(source: &str, disk: &dyn Disk, name: &str) -> Result<FinishedBase> {
-    let loose = format!("{name}.loose");
+    let loose = work_file_name(name, "objects.loose");
     let build = |()| {
         build_and_rename(BuildBaseJob::plain(loose.clone(), partial_file_name(name)), disk, name)
     };

@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 use anyhow::{Result, bail};
 use packmaster_core::admin::render::shell::quoted;
 use packmaster_core::next_step;
-use packmaster_core::replica::partial_file_name;
 use packmaster_core::storage::Disk;
 use packmaster_core::storage::task::CURRENT;
 use packmaster_core::types::Generation;
@@ -15,7 +14,8 @@ use packmaster_server::salvage::{DamagedFileReader, SalvagedFileContent};
 use serde_json::json;
 
 use super::OutputFormat;
-use crate::tools::destination::check_new_file_path;
+use super::export::partial_file_name;
+use crate::tools::new_file::Reservation;
 use crate::tools::split_dir_and_name;
 
 #[derive(Debug, clap::Args)]
@@ -37,9 +37,7 @@ pub fn salvage_damaged_file(args: &Args) -> Result<()> {
     let writes = args.dest.is_some() || args.accept_loss.is_some();
     let dest =
         args.dest.clone().unwrap_or_else(|| args.file.with_file_name(format!("{name}.salvaged")));
-    if writes {
-        check_new_file_path(&dest)?;
-    }
+    let _reservation = writes.then(|| Reservation::of_new_file(&dest)).transpose()?;
     let disk = PosixDisk::read_only(dir);
     let current = disk.read_link(CURRENT)?;
     let is_of_node = current.is_some_and(|target| name == CURRENT || name == target);
