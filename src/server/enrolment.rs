@@ -33,6 +33,7 @@ pub mod privacy;
 pub mod records;
 pub mod redeem;
 pub mod renewal;
+pub mod stock_file;
 pub mod surrender;
 #[cfg(test)]
 mod tests;

@@ -23,6 +23,7 @@ use serde::{Deserialize, Serialize};
 use super::options::GivenOptions;
 use super::original::ImportedFileStamp;
 use super::records::{self, Records};
+use super::stock_file::StockFile;
 use super::{EnrolmentError, Result, refuse};
 use crate::bound_fs;
 use crate::config::{Config, RawConfig, RawTls, Tls, file};
@@ -66,7 +67,7 @@ pub struct EnrolmentMetadata {
     pub is_file_retired: bool,
     /// The file that `leave` has written.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub stock_file: Option<PathBuf>,
+    pub stock_file: Option<StockFile>,
     /// The last value that each option of `serve` and `join` has had.
     pub options: GivenOptions,
     /// The database was private when this host joined it, or when this node later had only Unix sockets.

@@ -218,8 +218,10 @@ fn commands_after_leave_do_not_reach_another_cluster_on_the_host() {
     }
     hosts.refuses(0, "env -C app packmaster leave", "found no node");
     proxy.stop();
+    hosts.type_in(0, &set("blog/data-stock.durus", "'later'"));
     assert!(hosts.type_in(0, "env -C blog packmaster leave").contains("has left already"));
-    for command in ["status", "ctl pause", "invite", "leave other.durus"] {
+    hosts.type_in(0, ": >blog/data-stock.durus");
+    for command in ["status", "ctl pause", "invite", "leave other.durus", "leave"] {
         hosts.refuses(0, &format!("env -C blog packmaster {command}"), "`packmaster leave` has");
     }
     assert!(!hosts.wait_healthy(0, 1).paused);

@@ -26,6 +26,7 @@ use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::enrolment::kind::{DirectoryKind, End, Standing};
 use packmaster_server::enrolment::markers::MarkerKind;
 use packmaster_server::enrolment::records::Records;
+use packmaster_server::enrolment::stock_file::StockFile;
 use packmaster_server::enrolment::{copy, mount_mark, original};
 use packmaster_server::node::datadir::last_commit::lacks_last_commit_of;
 use packmaster_server::report::ReportOption;
@@ -76,7 +77,7 @@ pub fn run(args: &Args) -> ExitCode {
         let has_left = matches!(DirectoryKind::of(&home), DirectoryKind::Ended(End::Left));
         if has_left
             && file.is_file()
-            && home.metadata()?.stock_file == Some(original::resolve(&file))
+            && home.metadata()?.stock_file.is_some_and(|written| written.is_at(&file))
         {
             outln!("{} has left already. {} is not written again.", home.title(), file.display());
             return Ok(false);
@@ -140,7 +141,7 @@ fn dissolve_cluster_and_export(home: EnrolmentDirectory, file: PathBuf, args: &A
     durable::sync_tree(&new)?;
     durable::rename(&new, &file)?;
     // This only lets a repeated command succeed, so a full disk must not end the command here.
-    let _ = home.change_note(|note| note.stock_file = Some(original::resolve(&file)));
+    let _ = home.change_note(|note| note.stock_file = StockFile::of(&file).ok());
     durable::rename(&home.configuration(), &home.left())?;
     // The marker of an import stays as long as it guards a stale file.
     if let Some(mark) = DatabaseMark::of_served(&home) {
