@@ -26,7 +26,7 @@ const FORBIDDEN: [&str; 16] = [
 ];
 
 /// The modules that may use them, with the modules below them.
-const EXEMPT: [&str; 19] = [
+const EXEMPT: [&str; 20] = [
     // They are the durable ways.
     "server/disk/durable",
     "server/disk/posix",
@@ -42,6 +42,7 @@ const EXEMPT: [&str; 19] = [
     "cli/ctl/recover/restore/scratch",
     "cli/tools/drill",
     "cli/tools/manual",
+    "cli/tools/new_file",
     "cli/tools/playground",
     "cli/tools/setup/restore",
     "server/node/admin/restore",
