@@ -319,8 +319,9 @@ mod tests {
         assert_eq!(here.matches("PosixDisk::").count(), 1);
         assert!(here.contains("CheckedDisk::new(Arc::new(disk))"));
         // No other code can open a file of a data directory: the remaining places open a configuration, a log, the
-        // authors, a socket, an imported file, a certificate, a token, a key, an upload, an archive, or a proxy's
-        // sessions and members. `release` only closes files, and `private` creates copies outside of data directories.
+        // authors, a socket, an imported or exported file, a certificate, a token, a key, an upload, an archive, or a
+        // proxy's sessions and members. `release` only closes files, and `private` creates copies outside of data
+        // directories.
         for word in ["fs::File", "File::open", "OpenOptions"] {
             for user in users(word) {
                 let may = [
@@ -330,6 +331,7 @@ mod tests {
                     "config/file.rs",
                     "disk/durable.rs",
                     "enrolment/original.rs",
+                    "enrolment/stock_file.rs",
                     "enrolment/token.rs",
                     "security/pem.rs",
                     "disk/posix.rs",
