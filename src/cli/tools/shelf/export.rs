@@ -45,19 +45,19 @@ pub fn export(args: &Args) -> Result<()> {
 }
 
 /// The name that a new file has until it is complete.
-pub(super) fn partial_file_name(name: &str) -> String {
+pub(super) fn unfinished_file_name(name: &str) -> String {
     work_file_name(name, "part")
 }
 
 /// Packs these objects into a new plain file. The file gets its name when it is complete and durable.
 pub fn write(objects: ObjectLocations, disk: &dyn Disk, name: &str) -> Result<FinishedBase> {
-    build_and_rename(BuildBaseJob::plain_of(objects, partial_file_name(name)), disk, name)
+    build_and_rename(BuildBaseJob::plain_of(objects, unfinished_file_name(name)), disk, name)
 }
 
 /// Writes a plain file without objects, and returns its length. Stock Durus adds the root when it opens the file.
 pub(crate) fn write_empty(disk: &dyn Disk, name: &str) -> Result<u64> {
     let bytes = empty_base();
-    let part = partial_file_name(name);
+    let part = unfinished_file_name(name);
     let file = disk.create(&part)?;
     file.write_at(0, &bytes)?;
     file.sync()?;
@@ -72,7 +72,7 @@ pub(super) fn build_and_rename(
     disk: &dyn Disk,
     name: &str,
 ) -> Result<FinishedBase> {
-    let part = partial_file_name(name);
+    let part = unfinished_file_name(name);
     let built = run_build_job(build, disk).inspect_err(|_| {
         // The partial file is useless. If it cannot be removed, the next run replaces it.
         let _ = disk.remove(&part);

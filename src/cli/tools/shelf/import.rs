@@ -23,7 +23,7 @@ use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::outln;
 use roaring::RoaringTreemap;
 
-use super::export::{build_and_rename, partial_file_name};
+use super::export::{build_and_rename, unfinished_file_name};
 use crate::client::durus::{DurusClient, LoadResponse};
 use crate::tools::new_file::{Reservation, work_file_name};
 use crate::tools::split_dir_and_name;
@@ -60,7 +60,7 @@ pub fn import(args: &Args) -> Result<()> {
 pub fn import_into_plain_file(source: &str, disk: &dyn Disk, name: &str) -> Result<FinishedBase> {
     let loose = work_file_name(name, "objects.loose");
     let build = |()| {
-        build_and_rename(BuildBaseJob::plain(loose.clone(), partial_file_name(name)), disk, name)
+        build_and_rename(BuildBaseJob::plain(loose.clone(), unfinished_file_name(name)), disk, name)
     };
     let built = copy_source_to_staging_file(source, disk, &loose).and_then(build);
     match disk.remove(&loose) {
