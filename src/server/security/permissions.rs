@@ -133,6 +133,14 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_claimed_name_cannot_add_a_line_to_the_history() {
+        let stranger = Principal::Address([127, 0, 0, 1].into());
+        assert_eq!(stranger.asked_by("ann"), "127.0.0.1 (claims ann)");
+        let forged = stranger.asked_by("ann)\n\x1b[2Kroot (uid 0");
+        assert!(forged.starts_with("127.0.0.1 (claims ann)") && !forged.contains(char::is_control));
+    }
+
+    #[test]
     fn each_role_may_do_what_the_lower_ones_may() {
         let verbs = [
             Verb::Status(Status::default()),
