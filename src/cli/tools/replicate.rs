@@ -62,7 +62,7 @@ const GIVEN_NODES_WAIT_MAX: Duration = Duration::from_secs(20);
 #[command(after_help = "\
 The replica is a Durus file like its source. The small file REPLICA.replica records its position and the \
 hash that
-the next run compares. While a new replica is being written, it is called REPLICA.part.
+the next run compares. While a new replica is being written, it is called REPLICA.packmaster.part.
 
 Exit status: 0 in sync; 1 refused or failed, or a node has imported the source file and committed since; 2 usage; 5 \
 the files are not proved to be the same database; nothing was changed.

@@ -8,12 +8,14 @@
 use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
 
-use super::{FileOffer, SharedSource, SourceError, TAIL_BYTES, locked};
+use super::{FileOffer, ReplicaError, SharedSource, SourceError, TAIL_BYTES, locked};
 use crate::shelf::{ScanResumePoint, SealInfo};
 use crate::storage::{Disk, DiskError, DiskFile, whole};
 use crate::types::{Chain, Epoch, Generation, Seq, Tip};
 
 const NOTE_FORMAT_VERSION: u32 = 1;
+const NOTE_BEGINNING: &[u8] = br#"{"version":"#;
+const NOTE_BYTES_MAX: u64 = 1 << 16;
 
 /// The name of the note of the replica `replica`.
 pub fn note_name(replica: &str) -> String {
@@ -105,9 +107,24 @@ impl ReplicaResumeNote {
 
     /// The note of the replica `replica`; None if it is missing or cannot be understood.
     pub fn read(disk: &dyn Disk, replica: &str) -> Result<Option<ReplicaResumeNote>, DiskError> {
-        let text = whole::read_if_exists(disk, &note_name(replica), 1 << 16)?;
+        let text = whole::read_if_exists(disk, &note_name(replica), NOTE_BYTES_MAX)?;
         let note = text.and_then(|text| serde_json::from_slice::<ReplicaResumeNote>(&text).ok());
         Ok(note.filter(|note| note.version == NOTE_FORMAT_VERSION))
+    }
+
+    /// Refuses if a note of `replica` would replace a file that is not a note. A note that is cut short, or that a
+    /// file system has filled with zeros, can be replaced.
+    pub fn check_name_is_free(disk: &dyn Disk, replica: &str) -> Result<(), ReplicaError> {
+        let name = note_name(replica);
+        let text = whole::read_if_exists(disk, &name, NOTE_BYTES_MAX)?.unwrap_or_default();
+        let is_lost = text.len() < NOTE_BYTES_MAX as usize && text.iter().all(|byte| *byte == 0);
+        if is_lost || text.iter().zip(NOTE_BEGINNING).all(|(found, wanted)| found == wanted) {
+            return Ok(());
+        }
+        Err(ReplicaError::Refused(format!(
+            "the position of {replica} is recorded in {name}, but that file has other contents. Rename it, or name \
+             another destination"
+        )))
     }
 
     pub fn matches_file(&self, file: &dyn DiskFile) -> Result<bool, DiskError> {

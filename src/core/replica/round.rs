@@ -94,9 +94,9 @@ pub struct Replica {
     pub(super) lent_partial_copy: Option<Arc<dyn DiskFile>>,
 }
 
-/// The name of a new replica until it is complete.
+/// The name of a copy until it is complete. It is overwritten, so it is a name that no other program gives a file.
 pub fn partial_file_name(replica: &str) -> String {
-    format!("{replica}.part")
+    format!("{replica}.packmaster.part")
 }
 
 impl Replica {

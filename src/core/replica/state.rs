@@ -112,6 +112,7 @@ impl Replica {
 
     /// Opens the existing replica; None if there is none.
     fn open_existing(&mut self) -> Result<Option<ReplicaState>, ReplicaError> {
+        ReplicaResumeNote::check_name_is_free(&*self.disk, &self.file_name)?;
         if !self.disk.exists(&self.file_name)? {
             return Ok(None);
         }

@@ -253,7 +253,7 @@ fn a_repeated_restore_fetches_only_the_pieces_that_its_partial_file_lacks() {
         let mut part = site.database.bytes()[..pieces[4].from as usize + 9].to_vec();
         part[pieces[2].from as usize + 20] ^= 1;
         let disk = packmaster_core::storage::mem::MemDisk::new();
-        packmaster_core::shelf::testing::put(&disk, "back.part", &part);
+        packmaster_core::shelf::testing::put(&disk, "back.packmaster.part", &part);
         site.store.fetched_names.lock().unwrap().clear();
         let (file, _) = site.store.restore_to(&disk, point()).unwrap();
         let names = site.store.fetched_names.lock().unwrap().clone();

@@ -163,7 +163,8 @@ fn each_lost_or_damaged_object_is_refused_with_a_command_that_works() {
             let refusal =
                 standby.run("packmaster replicate -s archive:archive -d back.durus").refused(&name);
             assert!(
-                !standby.path("back.durus").exists() && !standby.path("back.durus.part").exists()
+                !standby.path("back.durus").exists()
+                    && !standby.path("back.durus.packmaster.part").exists()
             );
             if let Some(n) = whole {
                 standby.run(refusal.advice()).done();

@@ -90,12 +90,12 @@ impl Disaster {
         for (oid, record) in &self.commits {
             assert!(client.load(*oid).unwrap() == Loaded::Record(record.clone()), "oid {oid}");
         }
-        assert!(!self.path("shop.durus.part").exists());
+        assert!(!self.path("shop.durus.packmaster.part").exists());
     }
 
     /// The whole pieces whose bytes are in the unfinished file.
     fn written_pieces(&self) -> Vec<Range<usize>> {
-        let part = fs::read(self.path("shop.durus.part")).unwrap_or_default();
+        let part = fs::read(self.path("shop.durus.packmaster.part")).unwrap_or_default();
         let pieces = (0..FAILS_AT).step_by(PIECE_BYTES).map(|from| from..from + PIECE_BYTES);
         pieces.filter(|piece| part.get(piece.clone()) == self.file.get(piece.clone())).collect()
     }
@@ -188,7 +188,7 @@ fn a_repeated_restore_fetches_a_piece_again_in_which_a_bit_has_flipped() {
     // One is in the base, and one in a commit.
     let damaged = [&written[1], &written[3]];
     for piece in damaged {
-        flip(&disaster.path("shop.durus.part"), (piece.start + MIB / 2) as u64);
+        flip(&disaster.path("shop.durus.packmaster.part"), (piece.start + MIB / 2) as u64);
     }
     disaster.expect_all_commits(disaster.start_restore());
     let fetched = disaster.fetched_pieces();

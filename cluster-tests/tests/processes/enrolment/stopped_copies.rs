@@ -169,7 +169,7 @@ fn a_time_needs_its_zone_unless_the_host_has_utc_and_printed_times_can_be_pasted
 #[test]
 fn an_unfinished_restore_is_not_replaced_by_an_empty_database() {
     let Some(hosts) = Hosts::new() else { return };
-    for leftover in ["shop.durus.part", "shop.durus.restoring"] {
+    for leftover in ["shop.durus.packmaster.part", "shop.durus.restoring"] {
         hosts.type_in(0, &format!("touch {leftover}"));
         let printed = hosts.refuses(0, "packmaster serve --file shop.durus", "has not finished");
         hosts.type_in(0, printed.rsplit_once("instead: ").unwrap().1);

@@ -1,12 +1,13 @@
-//! The work files of `shelf export` and `shelf import` harm neither a user's files nor another command.
+//! The work files of the tools harm neither a user's files nor another command.
 
 use std::fs;
 use std::net::TcpListener;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Output};
 
 use cluster_tests::binary::packmaster;
 use cluster_tests::child::{Limited, Running};
+use cluster_tests::cluster::Cluster;
 use cluster_tests::wait;
 use packmaster_sim::crash::content::plain_file;
 use tempfile::TempDir;
@@ -15,6 +16,11 @@ fn shelf(dir: &Path, words: &[&str]) -> Command {
     let mut command = Command::new(packmaster());
     command.arg("shelf").args(words).current_dir(dir);
     command
+}
+
+fn replicate(dir: &Path, source: &str, dest: &str) -> Output {
+    let mut command = Command::new(packmaster());
+    command.args(["replicate", "-s", source, "-d", dest]).current_dir(dir).output_in_time().unwrap()
 }
 
 fn names(dir: &Path) -> Vec<String> {
@@ -34,6 +40,50 @@ fn a_source_may_have_the_name_of_an_unfinished_download() {
     assert!(done.status.success(), "{done:?}");
     assert_eq!(fs::read(source).unwrap(), plain_file());
     assert_eq!(names(dir.path()), ["new.durus", "new.durus.part"]);
+}
+
+#[test]
+fn a_replica_may_be_made_from_a_file_with_the_name_of_an_unfinished_download() {
+    let dir = TempDir::new().unwrap();
+    fs::write(dir.path().join("new.durus.part"), plain_file()).unwrap();
+    let done = replicate(dir.path(), "new.durus.part", "new.durus");
+    assert!(done.status.success(), "{done:?}");
+    assert_eq!(names(dir.path()), ["new.durus", "new.durus.part", "new.durus.replica"]);
+    for name in ["new.durus", "new.durus.part"] {
+        assert_eq!(fs::read(dir.path().join(name)).unwrap(), plain_file());
+    }
+}
+
+#[test]
+fn a_backup_leaves_a_file_with_the_name_of_an_unfinished_download_alone() {
+    let cluster = Cluster::start();
+    let [dest, other] = ["new.durus", "new.durus.part"].map(|name| cluster.dir().join(name));
+    fs::write(&other, "precious").unwrap();
+    let done = cluster.type_line(&format!("packmaster ctl backup {}", dest.display()));
+    assert!(done.code == Some(0) && dest.exists(), "{done:?}");
+    assert_eq!(fs::read(other).unwrap(), b"precious");
+}
+
+#[test]
+fn the_note_of_a_replica_replaces_only_a_note() {
+    let dir = TempDir::new().unwrap();
+    let note = dir.path().join("site.durus.replica");
+    fs::write(dir.path().join("old.durus"), plain_file()).unwrap();
+    for (source, precious) in [("site.durus.replica", plain_file()), ("old.durus", b"{}".to_vec())]
+    {
+        fs::write(&note, &precious).unwrap();
+        let refused = replicate(dir.path(), source, "site.durus");
+        let why = String::from_utf8_lossy(&refused.stderr);
+        assert!(refused.status.code() == Some(1) && why.contains("has other contents"), "{why}");
+        assert_eq!(fs::read(&note).unwrap(), precious);
+        assert_eq!(names(dir.path()), ["old.durus", "site.durus.replica"]);
+    }
+    for damaged in [&b""[..], b"{\"vers", b"{\"version\":1,\"sou", &[0; 400]] {
+        fs::write(&note, damaged).unwrap();
+        let done = replicate(dir.path(), "old.durus", "site.durus");
+        assert!(done.status.success(), "{done:?}");
+        assert!(fs::read(&note).unwrap().ends_with(b"}"));
+    }
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The temporary file NAME.part, which holds a backup until it is complete and durable.
+//! The temporary file, or part, which holds a backup until it is complete and durable.
 //!
 //! The running backup holds a lock on the file. A part without a lock was left by a process that has exited. A process
 //! that removes such a part holds the lock meanwhile.
@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::Duration;
 
-use packmaster_core::replica::Origin;
+use packmaster_core::replica::{Origin, partial_file_name};
 use packmaster_server::disk::private;
 use packmaster_server::system::{parent, with_suffix};
 use rustix::fs::{Advice, CWD, RenameFlags, fadvise, renameat_with};
@@ -21,7 +21,8 @@ use time::OffsetDateTime;
 use super::name::{BackupFreshness, backup_file_name};
 use crate::client::{Failure, refused};
 
-pub(super) const PART_SUFFIX: &str = ".part";
+/// For a backup whose name packmaster has chosen.
+pub(super) const DATED_PART_SUFFIX: &str = ".part";
 /// On a share without locks, a part counts as abandoned if nothing was written to it for this long.
 const ABANDONED_AFTER_IDLE_TIME: Duration = Duration::from_secs(3600);
 /// Bytes are sent to the disk in runs of this length, so that the final sync has little to do.
@@ -39,9 +40,9 @@ pub(super) struct PartialBackupFile {
 
 impl PartialBackupFile {
     pub fn create_locked(dest: &Path) -> Result<PartialBackupFile, Failure> {
-        let path = with_suffix(dest, PART_SUFFIX);
+        let path = with_suffix(dest, &partial_file_name(""));
         remove_if_abandoned(&path);
-        PartialBackupFile::try_create_locked(dest)?.ok_or_else(|| {
+        PartialBackupFile::try_create_locked(dest, path.clone())?.ok_or_else(|| {
             refused(format!(
                 "{} is being written by another process: choose another name, or remove the file if no backup is \
                  running",
@@ -58,7 +59,8 @@ impl PartialBackupFile {
     ) -> Result<PartialBackupFile, Failure> {
         let mut time = OffsetDateTime::now_utc();
         loop {
-            let part = Self::try_create_locked(&dir.join(backup_file_name(time, origin, kind)))?;
+            let dest = dir.join(backup_file_name(time, origin, kind));
+            let part = Self::try_create_locked(&dest, with_suffix(&dest, DATED_PART_SUFFIX))?;
             if let Some(part) = part.filter(|part| part.final_path.symlink_metadata().is_err()) {
                 return Ok(part);
             }
@@ -68,9 +70,8 @@ impl PartialBackupFile {
         }
     }
 
-    /// Creates and locks the part for `dest`. `None` if its name is in use.
-    fn try_create_locked(dest: &Path) -> Result<Option<PartialBackupFile>, Failure> {
-        let path = with_suffix(dest, PART_SUFFIX);
+    /// Creates and locks the part for `dest` at `path`. `None` if that name is in use.
+    fn try_create_locked(dest: &Path, path: PathBuf) -> Result<Option<PartialBackupFile>, Failure> {
         let file = match private::create_file(&path) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => return Ok(None),
             Err(error) => return Err(refused(error_with_path("create", &path, &error))),
@@ -185,10 +186,11 @@ mod tests {
     fn a_part_is_removed_only_when_nobody_writes_it() {
         let dir = tempfile::tempdir().unwrap();
         let dest = dir.path().join("site.durus");
-        fs::write(with_suffix(&dest, PART_SUFFIX), "left by a killed backup").unwrap();
+        let path = dir.path().join(partial_file_name("site.durus"));
+        fs::write(&path, "left by a killed backup").unwrap();
         let mut part = PartialBackupFile::create_locked(&dest).unwrap();
         part.write_all(b"new").unwrap();
-        assert!(!remove_if_abandoned(&with_suffix(&dest, PART_SUFFIX)));
+        assert!(!remove_if_abandoned(&path));
         assert!(
             PartialBackupFile::create_locked(&dest)
                 .err()

@@ -82,7 +82,7 @@ pub(super) fn remove_abandoned_parts(
     origin: Option<Origin>,
 ) -> Vec<String> {
     let is_part = |name: &&String| {
-        name.strip_suffix(part::PART_SUFFIX)
+        name.strip_suffix(part::DATED_PART_SUFFIX)
             .is_some_and(|name| classify_backup_name(name, origin).is_some())
     };
     let mut cleared = Vec::new();
