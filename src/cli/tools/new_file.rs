@@ -6,7 +6,9 @@ use std::fs::{self, File, TryLockError};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
+use packmaster_server::disk::private::is_unsupported_error;
+use packmaster_server::system::quoted_path;
 
 use super::destination::check_new_file_path;
 use super::split_dir_and_name;
@@ -36,7 +38,9 @@ impl Reservation {
         let (directory, name) = split_dir_and_name(path)?;
         let lock_path = directory.join(work_file_name(name, "lock"));
         let cannot_write = || format!("cannot write {}: name another file", path.display());
-        let lock = File::options().append(true).create(true).open(&lock_path);
+        let created = File::create_new(&lock_path);
+        let is_new = created.is_ok();
+        let lock = created.or_else(|_| File::options().append(true).create(true).open(&lock_path));
         let lock = lock.with_context(cannot_write)?;
         match lock.try_lock() {
             // The former holder removes the file before it gives up the lock.
@@ -46,6 +50,16 @@ impl Reservation {
                     "another command is writing {}: wait for it, or name another file",
                     path.display()
                 )
+            }
+            // On a share without locks, the file itself is the reservation.
+            Err(TryLockError::Error(error)) if is_unsupported_error(&error) => {
+                ensure!(
+                    is_new,
+                    "another command is writing {}, or was interrupted. If none is running: rm {}",
+                    path.display(),
+                    quoted_path(&lock_path)
+                );
+                Ok(Reservation { lock_path, _lock: lock })
             }
             Err(TryLockError::Error(error)) => Err(error).with_context(cannot_write),
         }

@@ -314,12 +314,17 @@ fn a_share_without_locks_and_syncs_of_directories_works() {
     // Without locks, only its age tells whether somebody writes it.
     let running = "backup-20010101T000000Z.durus.part";
     fs::write(dir.join(running), "").unwrap();
-    for line in
-        ["ctl backup . --keep 1", "ctl backup . --keep 1", "ctl backup a", "shelf export a b"]
-    {
+    let run = |line: &str| {
         type_in(&cluster, &dir, &format!("LD_PRELOAD={} packmaster {line}", library.display()))
-            .done();
+    };
+    for line in ["ctl backup . --keep 1", "ctl backup . --keep 1", "ctl backup a"] {
+        run(line).done();
     }
+    fs::write(dir.join("b.packmaster-lock"), "").unwrap();
+    let refused = run("shelf export a b");
+    assert_refused(&refused, 1, "another command is writing b, or was interrupted");
+    type_in(&cluster, &dir, refused.stderr.rsplit(": ").next().unwrap()).done();
+    run("shelf export a b").done();
     let [named, exported, part, rotated] = names(&dir).try_into().unwrap();
     assert_eq!([named, exported, part], ["a", "b", running]);
     assert_eq!(commits(&dir.join(rotated)), 1);
