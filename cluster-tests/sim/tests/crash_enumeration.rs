@@ -63,12 +63,6 @@ const NOT_MISSED: &[(&str, &str, &str)] = &[
     (ALL, "room.new", "only a hint"),
     (ALL, "spare/blank.new", "each start compares its bytes, and writes it again"),
     ("identity: made", "the directory, change 4", "synced again with the second file"),
-    (ALL, "copy.durus.replica.new", "without a note the whole replica is read again"),
-    (
-        ALL,
-        "copy.durus.packmaster.part.replica.new",
-        "without a note the whole replica is read again",
-    ),
     ("replica: append", "the directory", "concerns only the name of the note"),
     (
         "raft log: a is lost after a start",
