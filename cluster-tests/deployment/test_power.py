@@ -72,6 +72,10 @@ class Site:
     def cut(self, disks=None, spared=()):
         cut_power(disks or self.disks, [command for command in self.commands if command not in spared])
 
+    def has_ca_of(self, original, copy):
+        files = [f'{self.home}/{directory}/authority' for directory in (original, copy)]
+        return attempt('diff', '--recursive', *files).returncode == 0
+
     def check_served(self, line, expected, port=2972, data=DATA):
         if line:
             self.must(line)
@@ -144,6 +148,12 @@ def a_start_in_a_fresh_copy(site):
     site.cut()
     if not has_said and not site.start(SERVE).has_succeeded():
         site.must('rm -rf b/shop.packmaster; cp -a a/old b/shop.packmaster')
+    elif not has_said and not site.has_ca_of('a/old', 'b/shop.packmaster'):
+        # The power has failed before anything had synced what cp wrote. A node serves without the key, and says so.
+        assert keys(2972, 'later') >= expected
+        check = site.start(f'packmaster status --check {DATA}')
+        assert not check.has_succeeded() and 'CA key' in check.text(), check.text()
+        return
     site.check_served(None if not site.commands[-1].has_ended() else SERVE, expected)
 
 
