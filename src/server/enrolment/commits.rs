@@ -60,6 +60,11 @@ pub fn has_all_commits(copy: &EnrolmentDirectory, original: &EnrolmentDirectory)
     compare().unwrap_or_else(|error| Evidence::Unknown(format!("{error} ({})", error.root_cause())))
 }
 
+/// Fails if the current file is missing, or lacks its beginning, as after a power failure soon after `cp`.
+pub(super) fn check_current_file_opens(home: &EnrolmentDirectory) -> Result<()> {
+    files_newest_first(&PosixDisk::read_only(home.path())).map(drop)
+}
+
 /// A node that finds damage at its start moves the rest of its file away, which then ends without a sign of that.
 fn uncut_files(home: &EnrolmentDirectory) -> Result<Vec<DataFile>> {
     ensure!(!home.path().join(RECOVERING).exists(), "its node has found damage at its start");

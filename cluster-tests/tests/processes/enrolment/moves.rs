@@ -171,6 +171,20 @@ fn a_copy_with_an_unwritten_file_replaces_nothing() {
 }
 
 #[test]
+fn a_copy_with_an_unwritten_data_file_becomes_no_database() {
+    let Some(hosts) = copied() else { return };
+    let line = "packmaster ctl copy new-database --data large/shop.packmaster";
+    let file = "large/shop.packmaster/$(readlink large/shop.packmaster/current.durus)";
+    hosts.type_in(0, &format!("cp -p {file} saved"));
+    for change in ["truncate -s 20", "truncate -s 0", "truncate -r saved", "rm"] {
+        hosts.type_in(0, &format!("{change} {file}"));
+        hosts.refuses(0, line, "make the copy again");
+    }
+    hosts.type_in(0, &format!("mv saved {file}"));
+    assert!(hosts.type_in(0, line).contains("is now a database of its own"));
+}
+
+#[test]
 fn a_copy_without_its_raft_log_replaces_nothing() {
     let Some(hosts) = copied() else { return };
     hosts.type_in(0, "rm large/shop.packmaster/raft-*");

@@ -27,7 +27,7 @@ use crate::enrolment::home::{
 use crate::enrolment::issuer::create_ca_and_first_cert;
 use crate::enrolment::original::ImportedFileStamp;
 use crate::enrolment::records::{self, Answer, CopyRecord, Records, new_database_order_path};
-use crate::enrolment::{Result, privacy, refuse};
+use crate::enrolment::{Result, commits, privacy, refuse};
 
 /// The ports for clients that a copy tries. The guide's staging copy has the first one.
 const COPY_PORTS: Range<u16> = 2980..NODE_PORTS.end;
@@ -36,10 +36,10 @@ pub fn order_new_database(home: &EnrolmentDirectory) -> Result<()> {
     if Records::read(home).is_new_database_ordered {
         return Ok(());
     }
-    if !home.path().join(CURRENT).is_file() {
+    if let Err(why) = commits::check_current_file_opens(home) {
         let directory = home.path().display();
         return refuse(format!(
-            "{directory} has no current data file: make the copy again, while no pack runs"
+            "{directory} has no usable data file ({why:#}): make the copy again, while no pack runs"
         ));
     }
     durable::sync_tree(home.path()).map_err(|error| file_error(home.path(), error))?;
