@@ -73,8 +73,8 @@ class Site:
         cut_power(disks or self.disks, [command for command in self.commands if command not in spared])
 
     def has_ca_of(self, original, copy):
-        files = [f'{self.home}/{directory}/authority' for directory in (original, copy)]
-        return attempt('diff', '--recursive', *files).returncode == 0
+        pairs = [[self.home / top / 'authority' / name for top in (original, copy)] for name in ('ca.key', 'ca.pem')]
+        return all(attempt('cmp', *pair).returncode == 0 for pair in pairs)
 
     def check_served(self, line, expected, port=2972, data=DATA):
         if line:
