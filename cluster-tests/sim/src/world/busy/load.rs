@@ -2,6 +2,7 @@
 //! the master, or the proxies if there are any. A reader then shares a proxy with the bulk writer. A further client of
 //! the master changes a tree of objects, and links garbage again.
 
+use packmaster_core::control::canonicalize_user_input;
 use packmaster_proto::admin::ConfigSet;
 use packmaster_proto::admin::admin_request::Verb;
 
@@ -69,7 +70,8 @@ impl World {
         self.busy.load = Some(load);
         self.busy.are_processors_busy = work == BusyWork::PackOnBusyProcessors;
         if is_slow {
-            let value = self.busy.job_rate.insert(mb(4)).to_string();
+            let value = format!("{}B", self.busy.job_rate.insert(mb(4)));
+            canonicalize_user_input("pack.rate", &value).expect("a rate that the node accepts");
             self.ask(master, Verb::ConfigSet(ConfigSet { name: "pack.rate".into(), value }));
         }
         let bytes_per_s = self.measure_load(bulk_writer, period_us);
