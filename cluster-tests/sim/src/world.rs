@@ -232,6 +232,7 @@ impl World {
                 deferred: Vec::new(),
                 slow: 1,
                 sync_us: 0,
+                slow_syncs_end_us: 0,
                 planned_crash: None,
                 clocks: Clocks {
                     skew_us: rng.below(5_000_000) as i64,

@@ -118,8 +118,11 @@ impl World {
     }
 
     /// The time that a slow disk has needed for its syncs since their count was `before`.
-    fn syncs_us(&self, node: usize, before: u64) -> u64 {
-        (self.hosts[node].medium.lock().syncs - before) * self.hosts[node].sync_us
+    fn syncs_us(&mut self, node: usize, before: u64) -> u64 {
+        let host = &mut self.hosts[node];
+        let syncs_us = (host.medium.lock().syncs - before) * host.sync_us;
+        host.slow_syncs_end_us = host.slow_syncs_end_us.max(self.now + syncs_us);
+        syncs_us
     }
 
     pub(super) fn disk_done(

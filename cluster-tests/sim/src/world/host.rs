@@ -71,6 +71,8 @@ pub(super) struct Host {
     pub(super) slow: u64,
     /// Each sync of a disk task or of the Raft log takes this much longer.
     pub(super) sync_us: u64,
+    /// Syncs that have begun keep their length when the disk becomes fast.
+    pub(super) slow_syncs_end_us: u64,
     pub(super) planned_crash: Option<(u32, bool, u64)>,
     pub(super) clocks: Clocks,
     pub(super) stop_down_us: u64,

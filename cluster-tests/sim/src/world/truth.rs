@@ -88,7 +88,7 @@ impl World {
                 && !disk.is_current_rotten()
                 && disk.free_bytes() >= AMPLE_FREE_BYTES
         };
-        let is_fast = host.slow == 1 && host.sync_us == 0;
+        let is_fast = host.slow == 1 && host.sync_us == 0 && host.slow_syncs_end_us <= self.now;
         let may_lag = self.may_lag(node);
         let has_data = self.ledger.master().is_some_and(|master| {
             let has_nearly_all = self.ledger.last_seq(node) + IN_FLIGHT_TRANSACTIONS_MAX
