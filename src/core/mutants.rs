@@ -519,7 +519,6 @@ mutants! {
     RepairedBaseUnlisted: "a repaired base can be listed again", "design";
     RecoveryAwaitsAppend: "a recovering node answers the epoch's first announcement of a commit", "packmaster 0.7.0";
     BlockingAllUnadvised: "the status advises `majority` if durability `all` blocks an election", "packmaster 0.7.0";
-    ReloadedProxySpins: "a proxy without a position does not wake up for its sessions", "packmaster 0.7.0";
     // A pack beside clients that never pause.
     MarkedBeforeWatch: "the master notes what every transaction after the mark's P touches", "design";
     PassUnsynced: "a job returns the next file only when it is durable", "design";

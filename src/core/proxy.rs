@@ -345,10 +345,8 @@ impl Proxy {
         let has_work =
             sessions.has_queued_work() || sessions.needs_wake() || self.is_handover_due();
         let node_timers = [self.nodes.switch_due_us(), self.nodes.watchdog_due_us()];
-        // `call_sessions` does nothing without a position, so work that a handover has left would stay due.
-        let can_work = self.enrollment.feed_position.is_some() || mutant!(ReloadedProxySpins);
-        let sessions_due = sessions.deadline().filter(|_| can_work);
-        let timers = [has_work.then_some(0), sessions_due, self.sync_confirmer.next_timeout_us()];
+        let timers =
+            [has_work.then_some(0), sessions.deadline(), self.sync_confirmer.next_timeout_us()];
         let due = timers.into_iter().chain(node_timers).flatten();
         due.fold(self.next_periodic_check_us, u64::min).max(self.now.mono_us)
     }

@@ -148,7 +148,6 @@ pub fn story_for(mutant: Mutant) -> Option<Story> {
             rot::a_damaged_base_is_listed_again_only_after_its_repair
         }
         M::RecoveryAwaitsAppend => idle::a_node_that_has_caught_up_during_an_election_recovers,
-        M::ReloadedProxySpins => idle::a_proxy_that_is_reloaded_without_a_master_sleeps,
         M::BlockingAllUnadvised => {
             advice::the_advice_ends_durability_all_if_that_blocks_an_election
         }

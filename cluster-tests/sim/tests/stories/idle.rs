@@ -31,7 +31,7 @@ scenario!(
 );
 
 scenario!(
-    /// The sessions that the new program takes over have work, which needs a position in the feed.
+    /// Without a position in the feed, the new program has no sessions, and so nothing that is due.
     #[seeds(3, may_miss = 0)]
     fn a_proxy_that_is_reloaded_without_a_master_sleeps(setup: &mut Setup) {
         let cluster = setup.with_proxy().start_voters(3);
