@@ -1,7 +1,7 @@
 //! `packmaster ctl`: the commands of administrators.
 //!
 //! There is one file for each command. A command sends its request to the peer port of any node, which finds the leader
-//! itself, and turns the answer into a `CtlOutput` or a [`Failure`]. Only [`run`] prints: data to standard output,
+//! itself, and turns the answer into a `CtlOutput` or a `Failure`. Only [`run`] prints: data to standard output,
 //! messages to standard error. A command that changes something is never sent twice. If its answer does not arrive, ctl
 //! reports that the outcome is unknown.
 

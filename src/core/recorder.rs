@@ -83,7 +83,7 @@ impl Recorder {
         Recorder { bytes_max, ..Recorder::default() }
     }
 
-    /// Calls [`Core::step_in_round`], and records the step.
+    /// Calls `Core::step_in_round`, and records the step.
     pub fn step(
         &mut self,
         core: &mut Core,

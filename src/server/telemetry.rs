@@ -1,7 +1,7 @@
 //! What a node reports about itself to people and programs; `deploy/guides/monitor.md` describes it for operators.
 //!
-//! [`observer`] runs on the core's thread. It turns the core's milestones into measures for [`metrics`], lines for the
-//! [`log`] and spans for [`otlp`]. [`monitor`] has what readers need beside the status, for the pages of [`http`] and
+//! `observer` runs on the core's thread. It turns the core's milestones into measures for [`metrics`], lines for the
+//! [`log`] and spans for `otlp`. `monitor` has what readers need beside the status, for the pages of [`http`] and
 //! for `ctl`.
 //!
 //! Nothing here decides anything for the cluster.

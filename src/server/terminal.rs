@@ -1,5 +1,5 @@
 //! Safe output to terminals and logs. Texts may come from clients, other nodes or files, and their control characters
-//! could control a terminal. All text leaves the process through [`escaped`]; the crates deny `println!`.
+//! could control a terminal. All text leaves the process through `escaped`; the crates deny `println!`.
 
 use std::borrow::Cow;
 use std::io::{self, Write};

@@ -88,7 +88,7 @@ impl KeptSets {
     }
 }
 
-/// The job that computes a [`MarkResult`].
+/// The job that computes a `MarkResult`.
 pub struct MarkJob {
     file_name: String,
     root_walk_seq: Seq,

@@ -79,7 +79,7 @@ pub fn resolve(file: &Path) -> PathBuf {
     path
 }
 
-/// The absolute path of the file as the shell names it, if that has a [`link_above`].
+/// The absolute path of the file as the shell names it, if that has a `link_above`.
 pub fn path_through_link(file: &Path) -> Option<PathBuf> {
     let here =
         std::env::var_os("PWD").map(PathBuf::from).filter(|path| is_same_file(path, ".".as_ref()));

@@ -1,6 +1,6 @@
 //! Keeps who has made each recent commit, in two files of the data directory.
 //!
-//! `authors` is a sequence of [`Entry`], each after its length as a varint. At 16 MiB it replaces `authors.old`.
+//! `authors` is a sequence of `Entry`, each after its length as a varint. At 16 MiB it replaces `authors.old`.
 //! Nothing is synced, and no commit waits: what a failure or a full disk loses is unknown on this node, and never
 //! wrong.
 

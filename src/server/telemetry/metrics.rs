@@ -1,6 +1,6 @@
 //! The page /metrics. `deploy/guides/reference.md` lists every name, and a test compares it with this code.
 //!
-//! [`EventMetrics`] count events as they happen. Everything else is known anyway, and goes into an [`Exposition`] at
+//! `EventMetrics` count events as they happen. Everything else is known anyway, and goes into an [`Exposition`] at
 //! each scrape.
 
 mod measures;

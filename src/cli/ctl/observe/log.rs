@@ -50,7 +50,7 @@ pub struct Args {
 }
 
 impl Client {
-    /// The newest lines of the node that answers, oldest first. [`Client::only`] chooses a node.
+    /// The newest lines of the node that answers, oldest first. `Client::only` chooses a node.
     pub fn log_tail(&self, lines: u32) -> Result<Vec<Line>, Failure> {
         let wanted = ReadLog { lines, ..ReadLog::default() };
         Ok(self.read::<Excerpt>(Verb::ReadLog(wanted))?.lines)
