@@ -366,6 +366,7 @@ mutants! {
     StartedIsCurrent: "a node that begins to follow is current only when it has shown that", "packmaster 0.8.0";
     RestartForgetsGoal: "until a master is open, a node is current only if it has what the others have written",
         "design";
+    LoneMasterIsCurrent: "a master's own file proves it current only while a majority follows", "packmaster 0.9.0";
     PiecesProveDisk: "the pieces that arrive at a node say nothing about the rate of its disk", "design";
     SmallGapNeedsNoTime: "a planned election waits while its target closes a gap slowly, however small", "design";
     LagKeepsClaim: "only current voters count for the failures that the cluster survives", "packmaster 0.8.0";

@@ -407,7 +407,7 @@ impl Core {
 
     fn poll_proxies(&mut self) {
         let is_serving = self.clients.is_serving();
-        let lags = self.heartbeat_sender.has_lasting_lag();
+        let lags = self.heartbeat_sender.has_lasting_lag(self.role.as_open_master().is_some());
         self.proxies.poll(is_serving, self.clients.is_sampling_activity(), lags, &mut self.cx);
     }
 

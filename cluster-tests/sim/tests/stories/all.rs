@@ -140,6 +140,7 @@ pub fn story_for(mutant: Mutant) -> Option<Story> {
         M::GoneMasterStillAsked => repeats::nothing_is_repeated_to_a_master_that_is_gone,
         M::LeftClientsWait => repeats::no_link_is_probed_for_a_client_that_has_left,
         M::RestartForgetsGoal => lagging::a_restart_of_all_nodes_does_not_hide_a_lag,
+        M::LoneMasterIsCurrent => lagging::a_master_that_was_cut_off_for_long_is_not_ready,
         M::PiecesProveDisk => lagging::a_fast_link_does_not_hide_a_slow_disk,
         M::SmallGapNeedsNoTime => lagging::a_promote_waits_for_a_small_gap_on_a_slow_link,
         M::StopOutlivesDisk => new_disks::a_new_disk_in_place_of_a_full_one_is_admitted,

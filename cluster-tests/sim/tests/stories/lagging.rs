@@ -61,6 +61,30 @@ scenario!(
 );
 
 scenario!(
+    /// It takes itself for the master until the cut ends, and lacks nothing of its own file.
+    #[seeds(2, may_miss = 0)]
+    fn a_master_that_was_cut_off_for_long_is_not_ready(setup: &mut Setup) {
+        let cluster = setup.with_speeds().start_voters(NODES);
+        cluster.commit(3);
+        cluster.dismiss_clients();
+        let former = cluster.master();
+        cluster.cut_off(former);
+        let master = cluster.wait_for_successor(former);
+        cluster.start_import(master, 900_000, 30);
+        cluster.pass(seconds(5));
+        cluster.limit_disk(former, 2);
+        cluster.reconnect(former, &cluster.nodes_except(&[former]));
+        for _ in 0..100 {
+            cluster.pass(millis(50));
+            let is_ready = cluster.says_ready(former);
+            cluster.require(!is_ready, "violated ClaimKeepsItsTime: it is ready, and far behind");
+        }
+        cluster.expect("the node still lags", !cluster.has_equal_files());
+        cluster.end_import();
+    }
+);
+
+scenario!(
     /// For a moment, it hears no node of its own epoch.
     #[seeds(3, may_miss = 0)]
     fn an_election_does_not_make_a_lagging_slave_ready(setup: &mut Setup) {

@@ -202,8 +202,8 @@ impl HeartbeatSender {
     }
 
     /// Whether this node has not been current for some seconds, or not since it began to follow.
-    pub fn has_lasting_lag(&self) -> bool {
-        self.chases.has_lasting_lag()
+    pub fn has_lasting_lag(&self, is_open_master: bool) -> bool {
+        self.chases.has_lasting_lag(is_open_master)
     }
 
     /// Whether the next heartbeat has a report. If so, brings this handler's part of it up to date.

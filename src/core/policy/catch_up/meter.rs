@@ -104,8 +104,8 @@ struct Step {
 }
 
 impl CatchUpMeter {
-    /// The result of the last observation.
-    pub fn report(&self) -> CatchUpReport {
+    /// The result of the last observation. An open master needs no proof: what it commits is in its own file.
+    pub fn report(&self, is_open_master: bool) -> CatchUpReport {
         let report = CatchUpReport { is_behind: true, ..self.backlog.unwrap_or_default() };
         match self.currency {
             Currency::Current => {
@@ -119,6 +119,7 @@ impl CatchUpMeter {
                 let has_lasted = self.observed_at.since_ms(since) >= READY_GRACE_MS;
                 CatchUpReport { is_lasting: has_lasted || mutant!(BriefLagUnready), ..report }
             }
+            Currency::Unproved if is_open_master && self.backlog.is_none() => Default::default(),
             Currency::Unproved => CatchUpReport { is_lasting: true, ..report },
         }
     }

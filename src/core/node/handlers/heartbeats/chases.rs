@@ -5,7 +5,6 @@
 use packmaster_proto::control::{Beat, Chase, Outrun};
 use serde::{Deserialize, Serialize};
 
-use crate::node::state::voter::{self, Act};
 use crate::node::state::{Context, local_file, members, peers};
 use crate::policy::catch_up::{CatchUpMeter, DiskProgress, Goal};
 use crate::policy::gain::{GainMeter, Shortfall, Tolerance};
@@ -45,7 +44,7 @@ impl Chases {
     pub fn observe(&mut self, own: &Beat, cx: &Context) {
         let before = self.outrun();
         self.measure_catch_up(own, cx);
-        let master = followed_master(own, cx).filter(|_| self.catch_up.report().is_behind);
+        let master = followed_master(own, cx).filter(|_| self.catch_up.report(own.open).is_behind);
         measure(
             &mut self.master,
             master.and_then(|beat| progress_to_master(own, beat, cx)),
@@ -65,17 +64,15 @@ impl Chases {
 
     pub fn fill_heartbeat(&self, beat: &mut Beat) {
         beat.outrun = self.outrun();
-        beat.catch_up = Some(self.catch_up.report());
+        beat.catch_up = Some(self.catch_up.report(beat.open));
     }
 
-    pub fn has_lasting_lag(&self) -> bool {
-        self.catch_up.report().is_lasting
+    pub fn has_lasting_lag(&self, is_open_master: bool) -> bool {
+        self.catch_up.report(is_open_master).is_lasting
     }
 
     fn measure_catch_up(&mut self, own: &Beat, cx: &Context) {
-        // Just after its start, a node may take a former master for the present one, even itself.
-        let may_follow = voter::may(Act::TakeAppend, cx) && !members::is_witness(cx);
-        let goal = peers::catch_up_goal(cx).filter(|_| may_follow);
+        let goal = peers::catch_up_goal(own, cx).filter(|_| !members::is_witness(cx));
         let disk = DiskProgress {
             stored_bytes: local_file::stored_bytes(cx),
             step_bytes: first_batch_bytes(cx.setup.pacing.piece_max),

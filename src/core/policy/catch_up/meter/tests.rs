@@ -47,7 +47,7 @@ impl Slave {
             .stored_bytes
             .map(|stored_bytes| DiskProgress { stored_bytes, step_bytes: 4 * MIB });
         self.meter.observe(&beat, disk, (!self.hears_no_master).then_some(goal), now);
-        beat.catch_up = Some(self.meter.report());
+        beat.catch_up = Some(self.meter.report(beat.open));
         CatchUp::of(&beat)
     }
 
