@@ -302,6 +302,14 @@ pub trait Disk: Send + Sync {
     fn exists(&self, name: &str) -> Result<bool, DiskError>;
     /// Replaces `to` atomically. Not durable before `sync_dir`.
     fn rename(&self, from: &str, to: &str) -> Result<(), DiskError>;
+    /// Like `rename`, but fails if `to` exists. A disk that other programs use must do that in one step.
+    fn rename_new(&self, from: &str, to: &str) -> Result<(), DiskError> {
+        if self.exists(to)? {
+            let source = std::io::ErrorKind::AlreadyExists.into();
+            return Err(DiskError::Io { verb: "create".into(), name: to.to_owned(), source });
+        }
+        self.rename(from, to)
+    }
     /// Removes a file, or fails if there is none. Not durable before `sync_dir`.
     fn remove(&self, name: &str) -> Result<(), DiskError>;
     /// All names, sorted.

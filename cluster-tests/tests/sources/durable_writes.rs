@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use crate::modules::{Module, modules_of};
 
 /// The ends of the paths that create or rename a file without making that durable.
-const FORBIDDEN: [&str; 16] = [
+const FORBIDDEN: [&str; 17] = [
     "fs/write",
     "fs/copy",
     "fs/rename",
@@ -23,6 +23,7 @@ const FORBIDDEN: [&str; 16] = [
     "tempfile/Builder/new",
     "tempfile/NamedTempFile",
     "private/create_file",
+    "private/rename_new",
 ];
 
 /// The modules that may use them, with the modules below them.

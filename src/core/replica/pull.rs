@@ -12,7 +12,7 @@ use super::{
 };
 use crate::admin::exact_rfc3339;
 use crate::shelf::{Moment, Scan, ScanItem, ScanResumePoint, ScanStepResult, hash_file_prefix};
-use crate::storage::{DiskError, DiskFile};
+use crate::storage::{Disk, DiskError, DiskFile};
 
 /// Bytes that are verified before they are written.
 pub(super) const VERIFY_BYTES_PER_STEP: u64 = 4 << 20;
@@ -101,7 +101,11 @@ impl Replica {
         }
         state.record_matching_source(source, offer);
         self.replacement_count += 1;
-        self.rename_copy_to_replica(&state)?;
+        // Another program may have taken these names during the copy. An empty file counts as none.
+        let name = &self.file_name;
+        ReplicaResumeNote::check_name_is_free(&*self.disk, name)?;
+        let replaces = self.disk.exists(name)? && self.disk.open(name)?.len()? == 0;
+        self.rename_copy_to_replica(&state, replaces)?;
         Ok(self.finish_round(state, Report { way: UpdateMethod::Begun, ..pulled.to_report() }))
     }
 
@@ -252,10 +256,12 @@ impl Replica {
     pub(super) fn rename_copy_to_replica(
         &mut self,
         state: &ReplicaState,
+        replaces: bool,
     ) -> Result<(), ReplicaError> {
         let part = self.partial_copy_name();
         state.to_note()?.write(&*self.disk, &part)?;
-        self.disk.rename(&part, &self.file_name)?;
+        let rename = if replaces { Disk::rename } else { Disk::rename_new };
+        rename(&*self.disk, &part, &self.file_name)?;
         self.disk.sync_dir()?;
         self.disk.rename(&note_name(&part), &note_name(&self.file_name))?;
         self.disk.sync_dir()?;

@@ -396,7 +396,7 @@ impl Replica {
         } else if !matches!(report.way, UpdateMethod::Replaced { .. }) {
             report.way = UpdateMethod::Rebased;
         }
-        self.rename_copy_to_replica(&new)?;
+        self.rename_copy_to_replica(&new, ancestry == Ancestry::Proved)?;
         Ok(new)
     }
 

@@ -102,6 +102,10 @@ impl<L: DiskLayer> Disk for L {
         self.before(DirectoryOperation::Rename(from, to))?;
         self.disk().rename(from, to)
     }
+    fn rename_new(&self, from: &str, to: &str) -> Result<(), DiskError> {
+        self.before(DirectoryOperation::Rename(from, to))?;
+        self.disk().rename_new(from, to)
+    }
     fn remove(&self, name: &str) -> Result<(), DiskError> {
         self.before(DirectoryOperation::Remove(name))?;
         self.disk().remove(name)

@@ -52,6 +52,12 @@ pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     sync_name(to)
 }
 
+/// Like [`rename`], but fails if `to` exists.
+pub fn rename_new(from: &Path, to: &Path) -> io::Result<()> {
+    super::private::rename_new(&path_for_change(from)?, &path_for_change(to)?)?;
+    sync_name(to)
+}
+
 pub fn remove_file(path: &Path) -> io::Result<()> {
     fs::remove_file(path_for_change(path)?)?;
     sync_name(path)

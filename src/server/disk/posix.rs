@@ -403,6 +403,14 @@ impl Disk for PosixDisk {
         renamed.map_err(to_disk_error("rename", &self.root.join(from)))
     }
 
+    fn rename_new(&self, from: &str, to: &str) -> Result<(), DiskError> {
+        let root = self.prepare_for_write("rename", &[from, to])?;
+        let renamed = private::rename_new(&root.join(from), &root.join(to));
+        self.mark_parent_dirs_dirty(&self.root.join(from));
+        self.mark_parent_dirs_dirty(&self.root.join(to));
+        renamed.map_err(to_disk_error("create", &self.root.join(to)))
+    }
+
     fn remove(&self, name: &str) -> Result<(), DiskError> {
         let place = self.prepare_for_write("remove", &[name])?.join(name);
         let path = self.root.join(name);

@@ -8,6 +8,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, chown};
 use std::path::Path;
 
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
 
 use crate::system::parent;
@@ -24,6 +25,18 @@ pub fn create_file(path: &Path) -> io::Result<File> {
     set_private_mode(&file, parent(path));
     crate::root::give_to_owner(path);
     Ok(file)
+}
+
+/// Fails if `to` exists.
+pub fn rename_new(from: &Path, to: &Path) -> io::Result<()> {
+    match renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE).map_err(io::Error::from) {
+        // NFS and most FUSE shares do not know the flag.
+        Err(error) if is_unsupported_error(&error) => match to.symlink_metadata() {
+            Ok(_) => Err(io::ErrorKind::AlreadyExists.into()),
+            Err(_) => fs::rename(from, to),
+        },
+        renamed => renamed,
+    }
 }
 
 /// The mode of a new file in this directory.

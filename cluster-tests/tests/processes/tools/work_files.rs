@@ -8,7 +8,7 @@ use std::process::{Command, Output};
 use cluster_tests::binary::packmaster;
 use cluster_tests::child::{Limited, Running};
 use cluster_tests::cluster::Cluster;
-use cluster_tests::wait;
+use cluster_tests::{stock, wait};
 use packmaster_sim::crash::content::plain_file;
 use tempfile::TempDir;
 
@@ -106,4 +106,41 @@ fn a_second_command_leaves_the_work_files_of_the_first_alone() {
     }
     first.kill_and_wait();
     assert!(shelf(dir.path(), &export).output_in_time().unwrap().status.success());
+}
+
+/// Creates the file $APPEARS at the first sync, like another program that writes it while a command runs.
+const RIVAL: &str = "#include <fcntl.h>
+#include <stdlib.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+int fsync(int fd) {
+    int rival = open(getenv(\"APPEARS\"), O_WRONLY | O_CREAT | O_EXCL, 0600);
+    if (rival >= 0 && write(rival, \"precious\", 8) == 8) close(rival);
+    return syscall(SYS_fsync, fd);
+}
+int fdatasync(int fd) { return fsync(fd); }
+";
+
+#[test]
+fn a_file_that_appears_while_a_command_runs_is_not_replaced() {
+    let tools = TempDir::new().unwrap();
+    let [source, library] = ["rival.c", "rival.so"].map(|name| tools.path().join(name));
+    fs::write(&source, RIVAL).unwrap();
+    stock::run(Command::new("cc").args(["-shared", "-fPIC", "-o"]).args([&library, &source]))
+        .unwrap();
+    for (line, appears, says) in [
+        ("shelf export old.durus new", "new", "File exists"),
+        ("replicate -s old.durus -d new", "new", "File exists"),
+        ("replicate -s old.durus -d new", "new.replica", "has other contents"),
+    ] {
+        let dir = TempDir::new().unwrap();
+        fs::write(dir.path().join("old.durus"), plain_file()).unwrap();
+        let mut command = Command::new(packmaster());
+        command.args(line.split(' ')).current_dir(dir.path());
+        command.env("LD_PRELOAD", &library).env("APPEARS", appears);
+        let refused = command.output_in_time().unwrap();
+        let why = String::from_utf8_lossy(&refused.stderr);
+        assert!(refused.status.code() == Some(1) && why.contains(says), "{line}: {refused:?}");
+        assert_eq!(fs::read(dir.path().join(appears)).unwrap(), b"precious", "{line}");
+    }
 }

@@ -139,7 +139,10 @@ fn dissolve_cluster_and_export(home: EnrolmentDirectory, file: PathBuf, args: &A
         std::os::unix::fs::chown(&new, Some(owner.uid()), Some(owner.gid()))?;
     }
     durable::sync_tree(&new)?;
-    durable::rename(&new, &file)?;
+    let rename = if original::is_dead_link(&file) { durable::rename } else { durable::rename_new };
+    rename(&new, &file).with_context(|| {
+        format!("cannot create {}: repeat this command with another file", file.display())
+    })?;
     // This only lets a repeated command succeed, so a full disk must not end the command here.
     let _ = home.change_note(|note| note.stock_file = StockFile::of(&file).ok());
     durable::rename(&home.configuration(), &home.left())?;

@@ -49,6 +49,13 @@ pub(super) fn unfinished_file_name(name: &str) -> String {
     work_file_name(name, "part")
 }
 
+/// Fails if another program has taken the name meanwhile.
+pub(super) fn give_final_name(disk: &dyn Disk, name: &str) -> Result<()> {
+    let part = unfinished_file_name(name);
+    disk.rename_new(&part, name).inspect_err(|_| _ = disk.remove(&part))?;
+    Ok(disk.sync_dir()?)
+}
+
 /// Packs these objects into a new plain file. The file gets its name when it is complete and durable.
 pub fn write(objects: ObjectLocations, disk: &dyn Disk, name: &str) -> Result<FinishedBase> {
     build_and_rename(BuildBaseJob::plain_of(objects, unfinished_file_name(name)), disk, name)
@@ -61,8 +68,7 @@ pub(crate) fn write_empty(disk: &dyn Disk, name: &str) -> Result<u64> {
     let file = disk.create(&part)?;
     file.write_at(0, &bytes)?;
     file.sync()?;
-    disk.rename(&part, name)?;
-    disk.sync_dir()?;
+    give_final_name(disk, name)?;
     Ok(bytes.len() as u64)
 }
 
@@ -77,8 +83,7 @@ pub(super) fn build_and_rename(
         // The partial file is useless. If it cannot be removed, the next run replaces it.
         let _ = disk.remove(&part);
     })?;
-    disk.rename(&part, name)?;
-    disk.sync_dir()?;
+    give_final_name(disk, name)?;
     Ok(built)
 }
 

@@ -14,7 +14,7 @@ use packmaster_server::salvage::{DamagedFileReader, SalvagedFileContent};
 use serde_json::json;
 
 use super::OutputFormat;
-use super::export::unfinished_file_name;
+use super::export::{give_final_name, unfinished_file_name};
 use crate::tools::new_file::Reservation;
 use crate::tools::split_dir_and_name;
 
@@ -95,6 +95,5 @@ fn write_salvaged_file(plan: &SalvagedFileContent, dest: &Path) -> Result<()> {
     let (dir, name) = split_dir_and_name(dest)?;
     let disk = PosixDisk::new(dir).for_copies();
     plan.write(&disk, &unfinished_file_name(name), Generation(plan.source_generation() + 1))?;
-    disk.rename(&unfinished_file_name(name), name)?;
-    Ok(disk.sync_dir()?)
+    give_final_name(&disk, name)
 }

@@ -15,7 +15,7 @@ use std::time::Duration;
 use packmaster_core::replica::{Origin, partial_file_name};
 use packmaster_server::disk::private;
 use packmaster_server::system::{parent, with_suffix};
-use rustix::fs::{Advice, CWD, RenameFlags, fadvise, renameat_with};
+use rustix::fs::{Advice, fadvise};
 use time::OffsetDateTime;
 
 use super::name::{BackupFreshness, backup_file_name};
@@ -97,7 +97,7 @@ impl PartialBackupFile {
             let why = "was removed or replaced while it was written: run the command again";
             return Err(refused(format!("{} {why}", path.display())));
         }
-        rename_without_replacing(path, dest)
+        private::rename_new(path, dest)
             .map_err(|error| refused(error_with_path("create", dest, &error)))?;
         let dir = parent(dest);
         private::sync_dir(dir).map_err(|error| refused(error_with_path("sync", dir, &error)))?;
@@ -160,17 +160,6 @@ fn is_file_at_path(file: &File, path: &Path) -> bool {
     match (file.metadata(), path.symlink_metadata()) {
         (Ok(open), Ok(named)) => (open.dev(), open.ino()) == (named.dev(), named.ino()),
         _ => false,
-    }
-}
-
-fn rename_without_replacing(from: &Path, to: &Path) -> io::Result<()> {
-    match renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE).map_err(io::Error::from) {
-        // NFS and most FUSE shares do not know the flag.
-        Err(error) if private::is_unsupported_error(&error) => match to.symlink_metadata() {
-            Ok(_) => Err(ErrorKind::AlreadyExists.into()),
-            Err(_) => fs::rename(from, to),
-        },
-        renamed => renamed,
     }
 }
 
