@@ -7,6 +7,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
+use packmaster_core::replica::partial_file_name;
 use packmaster_server::disk::private::is_unsupported_error;
 use packmaster_server::system::quoted_path;
 
@@ -16,6 +17,22 @@ use super::split_dir_and_name;
 /// The name of a work file for the file `name`. No user gives a file such a name.
 pub(crate) fn work_file_name(name: &str, purpose: &str) -> String {
     format!("{name}.packmaster-{purpose}")
+}
+
+/// Refuses a source that a command would overwrite, because it has the name of a work file of `dest`.
+pub(crate) fn refuse_work_file_as_source(source: &Path, dest: &Path) -> Result<()> {
+    let (directory, name) = split_dir_and_name(dest)?;
+    let (Ok(real), Ok(directory)) = (source.canonicalize(), directory.canonicalize()) else {
+        return Ok(());
+    };
+    let beside = real.strip_prefix(directory).ok().and_then(Path::to_str).unwrap_or_default();
+    ensure!(
+        !beside.starts_with(&work_file_name(name, "")) && beside != partial_file_name(name),
+        "{} would be overwritten while {} is made: rename it, or name another destination",
+        source.display(),
+        dest.display()
+    );
+    Ok(())
 }
 
 /// While it exists, no other command uses the work files of this path.

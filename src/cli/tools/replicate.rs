@@ -31,6 +31,7 @@ use crate::tools::archive::{
     self, FolderUpToPiece, Patience, Reader, RestorePoint, SecretKeyFileArg,
 };
 use crate::tools::destination::check_file_path;
+use crate::tools::new_file::refuse_work_file_as_source;
 use crate::tools::shelf::past::PointInTime;
 use crate::tools::{
     command_line_with_flag, error_text, print, progress_bar_callback, split_dir_and_name,
@@ -273,6 +274,9 @@ fn validate_arguments(args: &Args) -> anyhow::Result<()> {
     let real = args.dest.canonicalize().ok();
     if is_local && real.is_some() && real == Path::new(&args.source).canonicalize().ok() {
         bail!("{} is the source itself", args.dest.display());
+    }
+    if is_local {
+        refuse_work_file_as_source(args.source.as_ref(), &args.dest)?;
     }
     Ok(())
 }

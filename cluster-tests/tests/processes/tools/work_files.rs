@@ -55,6 +55,24 @@ fn a_replica_may_be_made_from_a_file_with_the_name_of_an_unfinished_download() {
 }
 
 #[test]
+fn a_work_file_of_the_destination_is_refused_as_the_source() {
+    let dir = TempDir::new().unwrap();
+    let sources = ["new.packmaster-part", "new.packmaster.part"];
+    for name in sources {
+        fs::write(dir.path().join(name), plain_file()).unwrap();
+    }
+    let by_shelf = |verb| shelf(dir.path(), &[verb, sources[0], "new"]).output_in_time().unwrap();
+    let replicated = replicate(dir.path(), sources[1], "new");
+    for refused in [by_shelf("export"), by_shelf("import"), replicated] {
+        let why = String::from_utf8_lossy(&refused.stderr);
+        assert!(!refused.status.success() && why.contains("would be overwritten"), "{why}");
+    }
+    for name in sources {
+        assert_eq!(fs::read(dir.path().join(name)).unwrap(), plain_file());
+    }
+}
+
+#[test]
 fn a_backup_leaves_a_file_with_the_name_of_an_unfinished_download_alone() {
     let cluster = Cluster::start();
     let [dest, other] = ["new.durus", "new.durus.part"].map(|name| cluster.dir().join(name));

@@ -15,7 +15,7 @@ use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::outln;
 
 use super::past::{self, PointInTime};
-use crate::tools::new_file::{Reservation, work_file_name};
+use crate::tools::new_file::{Reservation, refuse_work_file_as_source, work_file_name};
 use crate::tools::{bar_style, split_dir_and_name};
 
 #[derive(Debug, clap::Args)]
@@ -28,6 +28,7 @@ pub struct Args {
 }
 
 pub fn export(args: &Args) -> Result<()> {
+    refuse_work_file_as_source(&args.file, &args.dest)?;
     let _reservation = Reservation::of_new_file(&args.dest)?;
     let (dir, name) = split_dir_and_name(&args.dest)?;
     let dest = args.dest.display();

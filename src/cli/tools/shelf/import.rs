@@ -25,7 +25,7 @@ use roaring::RoaringTreemap;
 
 use super::export::{build_and_rename, unfinished_file_name};
 use crate::client::durus::{DurusClient, LoadResponse};
-use crate::tools::new_file::{Reservation, work_file_name};
+use crate::tools::new_file::{Reservation, refuse_work_file_as_source, work_file_name};
 use crate::tools::split_dir_and_name;
 
 mod dfs20;
@@ -46,6 +46,7 @@ pub struct Args {
 }
 
 pub fn import(args: &Args) -> Result<()> {
+    refuse_work_file_as_source(args.source.as_ref(), &args.dest)?;
     let _reservation = Reservation::of_new_file(&args.dest)?;
     let (dir, name) = split_dir_and_name(&args.dest)?;
     let dest = args.dest.display();

@@ -15,7 +15,7 @@ use serde_json::json;
 
 use super::OutputFormat;
 use super::export::{give_final_name, unfinished_file_name};
-use crate::tools::new_file::Reservation;
+use crate::tools::new_file::{Reservation, refuse_work_file_as_source};
 use crate::tools::split_dir_and_name;
 
 #[derive(Debug, clap::Args)]
@@ -37,6 +37,7 @@ pub fn salvage_damaged_file(args: &Args) -> Result<()> {
     let writes = args.dest.is_some() || args.accept_loss.is_some();
     let dest =
         args.dest.clone().unwrap_or_else(|| args.file.with_file_name(format!("{name}.salvaged")));
+    refuse_work_file_as_source(&args.file, &dest)?;
     let _reservation = writes.then(|| Reservation::of_new_file(&dest)).transpose()?;
     let disk = PosixDisk::read_only(dir);
     let current = disk.read_link(CURRENT)?;
