@@ -14,7 +14,7 @@ use packmaster_core::shelf::{
     CHAIN_RECORD_LEN, SEAL_RECORD_LEN, Scan, ScanItem, TransactionKind, TxMeta, parse_chain_record,
 };
 use packmaster_core::storage::task::{CURRENT, RECOVERING, generation_of};
-use packmaster_core::storage::{Disk, DiskFile};
+use packmaster_core::storage::{Disk, DiskFile, synced};
 use packmaster_core::types::{Chain, Seq};
 use packmaster_proto::control::TransactionEnd;
 
@@ -60,9 +60,16 @@ pub fn has_all_commits(copy: &EnrolmentDirectory, original: &EnrolmentDirectory)
     compare().unwrap_or_else(|error| Evidence::Unknown(format!("{error} ({})", error.root_cause())))
 }
 
-/// Fails if the current file is missing, or lacks its beginning, as after a power failure soon after `cp`.
-pub(super) fn check_current_file_opens(home: &EnrolmentDirectory) -> Result<()> {
-    files_newest_first(&PosixDisk::read_only(home.path())).map(drop)
+/// Fails if the current file is missing or incomplete, as after an interrupted `cp`. Its length is known only if the
+/// node had stopped: the files of a running one are copied at different moments.
+pub(super) fn check_current_file_is_whole(home: &EnrolmentDirectory) -> Result<()> {
+    let disk = PosixDisk::read_only(home.path());
+    let current = files_newest_first(&disk)?.swap_remove(0);
+    let at_exit =
+        synced::read(&disk)?.filter(|it| it.clean && it.generation.0 == current.generation);
+    let (len, wanted) = (current.file.len()?, at_exit.map_or(0, |it| it.offset));
+    ensure!(len >= wanted, "it has only {len} of {wanted} bytes");
+    Ok(())
 }
 
 /// A node that finds damage at its start moves the rest of its file away, which then ends without a sign of that.

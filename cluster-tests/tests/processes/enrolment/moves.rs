@@ -171,12 +171,13 @@ fn a_copy_with_an_unwritten_file_replaces_nothing() {
 }
 
 #[test]
-fn a_copy_with_an_unwritten_data_file_becomes_no_database() {
+fn a_copy_with_an_incomplete_data_file_becomes_no_database() {
     let Some(hosts) = copied() else { return };
     let line = "packmaster ctl copy new-database --data large/shop.packmaster";
     let file = "large/shop.packmaster/$(readlink large/shop.packmaster/current.durus)";
     hosts.type_in(0, &format!("cp -p {file} saved"));
-    for change in ["truncate -s 20", "truncate -s 0", "truncate -r saved", "rm"] {
+    for change in ["truncate -s -100", "truncate -s 20", "truncate -s 0", "truncate -r saved", "rm"]
+    {
         hosts.type_in(0, &format!("{change} {file}"));
         hosts.refuses(0, line, "make the copy again");
     }

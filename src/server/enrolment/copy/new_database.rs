@@ -36,7 +36,7 @@ pub fn order_new_database(home: &EnrolmentDirectory) -> Result<()> {
     if Records::read(home).is_new_database_ordered {
         return Ok(());
     }
-    if let Err(why) = commits::check_current_file_opens(home) {
+    if let Err(why) = commits::check_current_file_is_whole(home) {
         let directory = home.path().display();
         return refuse(format!(
             "{directory} has no usable data file ({why:#}): make the copy again, while no pack runs"
