@@ -179,7 +179,9 @@ pub(crate) fn describe(entry: &Entry) -> String {
             return format!("{path} is configured by hand: use `packmaster ctl --config`");
         }
         DirectoryKind::CertificateOnly => {
-            return format!("{path} has only the certificate of {title}: repeat its `join`");
+            return format!(
+                "{path} has only the certificate of {title}: repeat its `join` or `serve`"
+            );
         }
     }
     if let Some(former) = Records::read(home).former_place.filter(|_| !is_running) {

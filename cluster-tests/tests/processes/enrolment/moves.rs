@@ -186,6 +186,16 @@ fn a_copy_with_an_incomplete_data_file_becomes_no_database() {
 }
 
 #[test]
+fn a_copy_without_its_configuration_does_not_pass_for_its_original() {
+    let Some(hosts) = copied() else { return };
+    hosts.type_in(0, "cp -a site staging; rm staging/shop.packmaster/packmaster.toml");
+    let serve = "env -C staging packmaster serve --file shop.durus";
+    let refused = hosts.refuses(0, serve, "is an incomplete copy of");
+    hosts.type_in(0, refused.rsplit("this command: ").next().unwrap().lines().next().unwrap());
+    hosts.refuses(0, serve, "ctl copy new-database");
+}
+
+#[test]
 fn a_copy_without_its_raft_log_replaces_nothing() {
     let Some(hosts) = copied() else { return };
     hosts.type_in(0, "rm large/shop.packmaster/raft-*");

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
+use packmaster_core::datadir::identity::read_disk_uuid;
 use packmaster_core::datadir::rescue::known_state;
 use packmaster_core::raft::RaftLog;
 use packmaster_core::storage::task::{CURRENT, FIRST};
@@ -17,6 +18,25 @@ use packmaster_server::node::peers::former_members;
 
 use super::{ports, quoted_path};
 use crate::tools::{open_read_only, own_command_replacing};
+
+/// Only its configuration says where a node has last run. So a copy without one would pass for its original.
+pub(super) fn refuse_copy_without_configuration(home: &EnrolmentDirectory) -> Result<()> {
+    let disk_uuid = |it: &EnrolmentDirectory| read_disk_uuid(&PosixDisk::read_only(it.path()));
+    let Some(own_uuid) = disk_uuid(home) else { return Ok(()) };
+    for marker in DatabaseMark::of_served(home).iter().flat_map(DatabaseMark::found) {
+        let other = EnrolmentDirectory::new(&marker.data)?;
+        let is_enrolled = matches!(DirectoryKind::of(&other), DirectoryKind::Enrolled(_));
+        ensure!(
+            !is_enrolled || disk_uuid(&other) != Some(own_uuid),
+            "{} is an incomplete copy of {}. Add its configuration, and repeat this command: cp -p {} {}",
+            home.path().display(),
+            other.path().display(),
+            quoted_path(&other.configuration()),
+            quoted_path(&home.configuration())
+        );
+    }
+    Ok(())
+}
 
 /// Refuses to serve `file`, or an empty database, in place of one that a marker names. `second_port` is the port of a
 /// database that is meant to run beside an intact one.

@@ -192,6 +192,8 @@ fn set_up_and_start_node(mut args: Args, file: &Path) -> Result<bool> {
     let creates = !has_data(home.path()) && saved.as_ref().is_none_or(|raw| raw.join.is_none());
     if creates {
         check_may_create_database(&args, file, &home)?;
+    } else if saved.is_none() {
+        imported::refuse_copy_without_configuration(&home)?;
     }
     let options = Options::for_directory(&home, given)?;
     if !args.has_port_option && creates && saved.is_none() {
