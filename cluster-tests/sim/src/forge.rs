@@ -8,6 +8,7 @@
 use packmaster_proto::admin::AdminRequest;
 use packmaster_proto::control::PeerMessage;
 use packmaster_proto::control::peer_message::Kind;
+use packmaster_proto::replication::Commit;
 use packmaster_proto::replication::client_request::Ask;
 use prost::Message as _;
 
@@ -176,10 +177,10 @@ fn sign_new_request(original: &PeerMessage, forged: &mut PeerMessage) {
     }
 }
 
-pub fn session_of_commit(message: &PeerMessage) -> Option<u64> {
+pub fn commit_in(message: &PeerMessage) -> Option<&Commit> {
     let Some(Kind::ClientRequest(request)) = &message.kind else { return None };
     let Some(Ask::Commit(commit)) = &request.ask else { return None };
-    Some(commit.session)
+    Some(commit)
 }
 
 #[cfg(test)]

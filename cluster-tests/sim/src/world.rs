@@ -115,6 +115,8 @@ pub struct World {
     has_rolled_back: bool,
     /// The connections whose commit was forged with a plausible session, which the master accepts (`plausible.rs`).
     false_sessions: Vec<u64>,
+    /// The connections whose commit was announced with a forged length, for which the master may refuse it.
+    overstated_sessions: Vec<u64>,
     conns_made: u64,
     askers: AdminRequests,
     /// The requests of administrators that are not answered yet, by number.
@@ -286,6 +288,7 @@ impl World {
             proxies: Default::default(),
             has_rolled_back: false,
             false_sessions: Vec::new(),
+            overstated_sessions: Vec::new(),
             conns_made: 0,
             askers: AdminRequests::default(),
             open_requests: BTreeMap::new(),

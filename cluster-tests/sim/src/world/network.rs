@@ -182,12 +182,13 @@ impl World {
         self.trace.line(format_args!("n{} -> n{}: FORGED {kind}: {what}", from + 1, to + 1));
         self.count("message with a forged number");
         self.ledger.is_deceived(to, &forged);
-        if let (Some(real), Some(said)) =
-            (forge::session_of_commit(&message), forge::session_of_commit(&forged))
-            && said != real
-            && said < 1 << 32
-        {
-            self.false_sessions.push(real);
+        if let Some((real, said)) = forge::commit_in(&message).zip(forge::commit_in(&forged)) {
+            if said.session != real.session && said.session < 1 << 32 {
+                self.false_sessions.push(real.session);
+            }
+            if said.announced_bytes > real.announced_bytes {
+                self.overstated_sessions.push(real.session);
+            }
         }
         let link = self.link(from, to);
         let (to_life, era) = (link.to_life, link.era);

@@ -534,6 +534,11 @@ impl World {
             () if reason.contains("has a memory limit") && self.is_commit_oversized(client) => {
                 "commit too large"
             }
+            () if reason.contains("has a memory limit")
+                && self.overstated_sessions.contains(&conn) =>
+            {
+                "proxy's commit was forged with a possible length"
+            }
             // A story that sets this limit checks by itself who may exceed it.
             () if reason.contains("(limits.wait_max)")
                 && self.options.proxy_wait_max_ms == self.options.wait_max_ms =>
