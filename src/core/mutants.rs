@@ -273,6 +273,7 @@ mutants! {
     KeptOidReused: "the oid of a removed object is held back while a connection lives that began before the removal",
         "packmaster 0.9.0";
     ReloadForgetsBeginnings: "a proxy's next process knows in which generation each connection began", "design";
+    RestoreRemovedOnlySeenOids: "a restore counts as having removed every unused oid", "design";
     UnseenPacksRemovedNothing: "a node that has not seen a pack assumes that it has removed every unused oid", "design";
     MissingUnconfirmed: "an object is called missing only after the master has confirmed the position",
         "packmaster 0.9.0";

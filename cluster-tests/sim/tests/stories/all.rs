@@ -262,6 +262,9 @@ pub fn story_for(mutant: Mutant) -> Option<Story> {
         M::UnseenPacksRemovedNothing => {
             oids::a_kept_object_keeps_its_oid_if_the_nodes_forget_their_packs
         }
+        M::RestoreRemovedOnlySeenOids => {
+            oids::a_restore_holds_back_an_oid_that_the_slaves_never_saw
+        }
         M::MissingUnconfirmed => oids::an_acknowledged_object_is_not_missing_at_a_slave,
         M::OidsBeforeRaft => oids::a_new_master_spares_the_oids_of_a_node_that_is_cut_off,
         M::ReusedOidsStayConnected => oids::a_restore_that_takes_an_oid_back_disconnects_clients,

@@ -81,6 +81,32 @@ scenario!(
 );
 
 scenario!(
+    /// The restore discards the commit of the row. The slaves get that commit only afterwards, without its objects.
+    #[seeds(4, may_miss = 0)]
+    fn a_restore_holds_back_an_oid_that_the_slaves_never_saw(setup: &mut Setup) {
+        let cluster = setup.start_voters(NODES);
+        let [keeper, heir] = cluster.master_and_slaves();
+        cluster.commit_through(keeper, 1);
+        cluster.commit_rows(keeper, ADD_ROW);
+        cluster.pass(millis(300));
+        let (generation, earlier_oid) = (cluster.generation(), cluster.newest_object());
+        cluster.hold_replication();
+        cluster.begin_rows(keeper, ADD_ROW);
+        cluster.wait_for_held_message();
+        cluster.start_restore(1);
+        cluster.wait_until("the restore ends", |cluster| cluster.generation() > generation);
+        cluster.lose_held();
+        cluster.wait_for_client(keeper);
+        cluster.expect("the row is acknowledged", cluster.newest_object() != earlier_oid);
+        cluster.pass(seconds(1));
+        cluster.promote(heir);
+        cluster.pass(seconds(5));
+        (0..3).for_each(|_| cluster.commit_rows(heir, ADD_ROW));
+        cluster.expect("the keeper is connected", cluster.client(keeper).connection.is_some());
+    }
+);
+
+scenario!(
     /// The worker's node gets the new object only after the worker has asked for it.
     #[seeds(4, may_miss = 0)]
     fn an_acknowledged_object_is_not_missing_at_a_slave(setup: &mut Setup) {

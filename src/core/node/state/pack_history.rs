@@ -80,8 +80,11 @@ impl PackHistory {
     /// All that packs may have removed up to the current file. No removed oid is `packed_oids_end` or greater.
     pub fn removals(&self, shelf: &Shelf, packed_oids_end: Oid) -> Removals {
         let mut removals = self.removals.clone();
-        if removals.0.is_empty() && shelf.generation().0 > 1 && !mutant!(UnseenPacksRemovedNothing)
-        {
+        let has_missed_packs = removals.0.is_empty()
+            && shelf.generation().0 > 1
+            && !mutant!(UnseenPacksRemovedNothing);
+        // A node may get the commits that a restore discards only afterwards, without their objects.
+        if has_missed_packs || (shelf.is_restored() && !mutant!(RestoreRemovedOnlySeenOids)) {
             let mut unused = shelf.base_unused().cloned().unwrap_or_default();
             unused.insert_range(shelf.map_end().0..packed_oids_end.0.min(MAP_SLOTS_MAX));
             removals.add(shelf.generation(), unused);

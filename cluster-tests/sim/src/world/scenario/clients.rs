@@ -88,8 +88,13 @@ impl Scenario {
 
     /// The client does this in a transaction of its own, and stays connected.
     pub fn commit_rows(&mut self, client: usize, task: RowTask) {
-        self.wake(client).work_on_rows(task);
+        self.begin_rows(client, task);
         self.wait_for_client(client);
+    }
+
+    /// Like [`Scenario::commit_rows`], and does not wait.
+    pub fn begin_rows(&mut self, client: usize, task: RowTask) {
+        self.wake(client).work_on_rows(task);
     }
 
     /// The client loads the newest object of any client, without a sync before it.
