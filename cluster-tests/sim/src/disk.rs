@@ -601,7 +601,7 @@ impl DiskFile for SimFile {
         }
         inode.cached |= fails;
         // Everything may have been written again since the failed sync.
-        inode.cached &= inode.durable != inode.written;
+        inode.cached = inode.cached && inode.durable != inode.written;
         // To compare long files at every sync would take most of a run.
         let tail = inode.written.len().saturating_sub(1 << 20);
         debug_assert!(inode.cached || inode.durable.get(tail..) == inode.written.get(tail..));
