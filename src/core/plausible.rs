@@ -35,6 +35,7 @@
 //! | `FenceReport.position.generation`, first election | equal to that in the heartbeats of the same process |
 //! | `FenceReport.position` | always: if no node has that position, the elected master cannot open, and the next election asks again |
 //! | `Commit.session` | at most [`SESSION_NUMBER_MAX`]; a proxy's oids pass to that session, so a false number costs the true one its connection |
+//! | `Commit.announced_bytes` | believed; a false length above the memory limit costs that session its connection, and stores nothing |
 //! | `ClientReply` seqs | at most [`SEQ_AHEAD_MAX`] after what this node and the master's heartbeat have; the request is repeated |
 //! | `ProbeReply.file_len` for a tool's list of files | always: that request waits for so many bytes, and is refused after its time limit |
 //! | `ClientReply.copy` | that of the last question, or 0; the question is repeated |
