@@ -87,7 +87,7 @@ use super::rng::Rng;
 use super::trace::Trace;
 use super::{Counts, Options};
 
-/// No run should have this many events.
+/// No run should have this many events, besides those of a steady load (`busy::bounds`).
 const EVENTS_MAX: u64 = 3_000_000;
 /// In most worlds, a longer commit is not repeated without a question.
 const SENT_AGAIN_BYTES_MAX: u64 = 2 << 10;

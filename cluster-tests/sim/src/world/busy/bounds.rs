@@ -31,6 +31,9 @@ const BACKGROUND_BYTES: u64 = (1 << 20) / SCALE;
 const DROPPED_AFTER_US: u64 = SECOND_US;
 /// The bound of a commit that may wait for a failover or for a node to catch up.
 const UNBOUNDED_US: u64 = u64::MAX / 4;
+/// What clients that never pause cause between two looks: about 430 events with the smallest commits. While WorkEnds
+/// bounds the time, only further events count against `EVENTS_MAX`.
+const LOAD_EVENTS_PER_LOOK: u64 = 500;
 
 #[derive(Default)]
 pub(super) struct Excuses {
@@ -101,6 +104,7 @@ impl World {
                 self.ledger.describe()
             );
             self.watch_for(LOOK_EVERY_US);
+            self.events = self.events.saturating_sub(LOAD_EVENTS_PER_LOOK);
         }
         let [took_ms, allowed_ms] = [self.now, end].map(|at| (at - began) / 1000);
         self.trace.line(format_args!("{what} took {took_ms} of {allowed_ms} ms"));
