@@ -489,6 +489,7 @@ mutants! {
     ShareAwaited: "an attempt begins without its turn if the share of the time is used up", "packmaster 0.7.0";
     DelayedCommitKeepsRoom: "a delayed commit gives up its memory if a turn's client needs it", "packmaster 0.7.0";
     RoomWaitUntold: "a node or proxy tells the master that a turn's client waits for memory", "packmaster 0.7.0";
+    RoomWaitBeforeTurnUntold: "the master hears of a wait for memory that began before the turn", "packmaster 0.9.0";
     ProgressTakenForWaiting: "a turn that was too short grows if its client was making progress", "packmaster 0.6.0";
     BaseKeptOnFullDisk: "a node gives up an unfinished base when a write finds no space", "packmaster 0.6.0";
     OlderFileKeptOnFullDisk: "a node gives up older files when a write finds no space", "packmaster 0.6.0";

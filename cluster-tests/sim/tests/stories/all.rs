@@ -215,6 +215,9 @@ pub fn story_for(mutant: Mutant) -> Option<Story> {
         }
         M::WindowIgnoresMemory => queues::a_slow_slave_gets_only_what_fits_its_memory,
         M::RoomNotAwaited => memory::long_commits_take_turns_and_a_short_one_passes_them,
+        M::RoomWaitBeforeTurnUntold => {
+            memory::a_turn_at_a_new_master_ends_if_its_client_waits_for_room
+        }
         M::RoomKeptForLostSender => memory::a_sender_that_has_died_keeps_no_room,
         M::AgainIsTold => repeats::a_question_about_a_commit_waits_for_all_voters,
         M::SentForEachAnswer => repeats::a_lost_commit_is_sent_again_only_once,

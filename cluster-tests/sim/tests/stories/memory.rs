@@ -1,5 +1,7 @@
 //! Commits that need much memory.
 
+use packmaster_proto::admin::Promote;
+use packmaster_proto::admin::admin_request::Verb;
 use packmaster_sim::scenario::{MessageKind, Scenario, Setup, millis, seconds};
 
 const PROXY: usize = 3;
@@ -167,5 +169,40 @@ scenario!(
             cluster.wait_for_client(third);
         }
         cluster.bring_back(slave);
+    }
+);
+
+scenario!(
+    /// After a refusal, the owner has a commit turn. It delays a commit that has the room of their node. The owner's
+    /// data comes during a handover, so the new master hears of its wait for that room before the turn begins there.
+    #[seeds(4, may_miss = 0)]
+    fn a_turn_at_a_new_master_ends_if_its_client_waits_for_room(setup: &mut Setup) {
+        let cluster = setup.with_memory_for_commits_of(&[ROOM; 3]).start_voters(3);
+        cluster.commit(6);
+        let [_, successor, home] = cluster.master_and_slaves();
+        let [owner, rival] = [(); 2].map(|()| cluster.add_client(home));
+        cluster.pass(seconds(2));
+        cluster.prepare_commits(&[(owner, 0)]);
+        cluster.begin_large_commit(rival, 0, 0);
+        cluster.wait_for_client(rival);
+        cluster.send_prepared_commit(owner);
+        cluster.wait_for_refusal(owner);
+
+        cluster.prepare_commits(&[(rival, LONG_BYTES)]);
+        cluster.prepare_commits(&[(owner, LONG_BYTES)]);
+        cluster.send_prepared_commit(rival);
+        cluster.pass(millis(20));
+        cluster.hold(MessageKind::Acks);
+        let promote = Promote { node: format!("n{}", successor + 1), ..Promote::default() };
+        cluster.begin_request(cluster.master(), Verb::Promote(promote));
+        cluster.pass(millis(100));
+        cluster.send_prepared_commit(owner);
+        cluster.pass(millis(10));
+        cluster
+            .expect("the turn delays the rival", cluster.client(rival).awaits_commit().is_some());
+        cluster.release_held();
+        let has_ended = cluster
+            .happens_within(millis(150), |cluster| cluster.client(rival).awaits_commit().is_none());
+        cluster.require(has_ended, "violated WaitsHaveCauses: two clients wait for each other");
     }
 );

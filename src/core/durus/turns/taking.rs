@@ -257,6 +257,10 @@ impl Sessions {
         );
         let session = self.sessions.get_mut(&conn).expect("each request has a session");
         let turn = session.turn.request().expect("the session has asked");
+        // The master notes a wait for room only in a turn that has begun. At a new master, the wait can come first.
+        if session.awaits_room() && !mutant!(RoomWaitBeforeTurnUntold) {
+            return self.notify_master(RequestToMaster::AwaitsRoom { session: conn.0 }, out);
+        }
         let Some(&WaitState::Turn { then, .. }) = session.stage.wait() else { return };
         self.waiters.end_wait(conn, &mut session.stage);
         if grant.is_declined {
