@@ -128,7 +128,7 @@ fn a_state_before_a_pack_disconnects_clients_only_if_an_oid_was_given_again() {
     cluster.ctl(&["config", "set", "keep.generations", "5"]).done();
     let mut client = StockClient::connect(cluster.nodes[0].durus);
     client.commit("root['a'], root['b'] = Dict(n=1), Dict(n=1, all=[Dict() for _ in range(100)])");
-    let good = seq(&cluster);
+    let (good, oid_of_b) = (seq(&cluster), client.run("result = root['b']._p_format_oid()"));
     let remove_b = |client: &mut StockClient| {
         client.commit("del root['b']");
         cluster.ctl(&["pack", "--wait"]).done();
@@ -142,7 +142,11 @@ fn a_state_before_a_pack_disconnects_clients_only_if_an_oid_was_given_again() {
     remove_b(&mut client);
     drop(client);
     let mut client = StockClient::connect(cluster.nodes[0].durus);
-    client.commit("root['c'] = Dict(n=1, all=[Dict(n=7) for _ in range(5000)])");
+    // The restore has held back a whole block of oids. Those are holes now, and the lowest hole is given out last.
+    client.commit("root['c'] = Dict(n=1, all=[Dict(n=7) for _ in range(20000)])");
+    let is_given =
+        format!("result = '{oid_of_b}' in [d._p_format_oid() for d in root['c']['all']]");
+    assert_eq!(client.run(&is_given), "True");
     restore(&cluster, &["--at-seq", &good]);
     assert!(["ShortRead", "ConnectionResetError", "BrokenPipeError"].contains(&&*client.state()));
     assert_eq!(state_on(&cluster, 0), "{'a': 1, 'b': 1}");
