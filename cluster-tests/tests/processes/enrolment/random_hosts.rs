@@ -28,6 +28,10 @@ struct Site {
     is_in_container: bool,
     /// The command that the site needs before its next start.
     answer: Option<&'static str>,
+    /// It has run in the container since its last answer.
+    has_left_container: bool,
+    /// Where the site is, according to the marker that it has left at the container's path.
+    marked_as: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -59,6 +63,8 @@ impl RandomHost {
             node: None,
             is_in_container: false,
             answer: None,
+            has_left_container: false,
+            marked_as: None,
         };
         RandomHost { sites: vec![first], hosts }
     }
@@ -82,10 +88,7 @@ impl RandomHost {
             .take_if(|_| matches!(step, Step::Start | Step::StartInContainer))
         {
             self.hosts.refuses(0, &format!("env -C {directory} {serve}"), "was moved or copied");
-            self.hosts.type_in(
-                0,
-                &format!("packmaster ctl copy {answer} --data {directory}/shop.packmaster"),
-            );
+            self.give_answer(index, answer);
         }
         match step {
             Step::Copy => {
@@ -98,6 +101,8 @@ impl RandomHost {
                     node: None,
                     is_in_container: false,
                     answer: Some("new-database"),
+                    has_left_container: false,
+                    marked_as: None,
                 });
             }
             Step::Start => self.start(index, &format!("env -C {directory} {serve}")),
@@ -120,6 +125,7 @@ impl RandomHost {
                 // The container has recorded the path at which it has the site.
                 if std::mem::take(&mut self.sites[index].is_in_container) {
                     self.sites[index].answer = Some("replace-original");
+                    self.sites[index].has_left_container = true;
                 }
             }
             Step::Move => {
@@ -128,6 +134,20 @@ impl RandomHost {
                 self.sites[index].answer.get_or_insert("replace-original");
             }
         }
+    }
+
+    fn give_answer(&mut self, index: usize, answer: &str) {
+        let site = &mut self.sites[index];
+        let mut line =
+            format!("packmaster ctl copy {answer} --data {}/shop.packmaster", site.directory);
+        // A site that has moved since it last left the container looks like a copy from before that.
+        if std::mem::take(&mut site.has_left_container)
+            && site.marked_as.replace(site.directory.clone()).is_some_and(|it| it != site.directory)
+        {
+            self.hosts.refuses(0, &line, "was replaced by its copy");
+            line += " --accept-loss";
+        }
+        self.hosts.type_in(0, &line);
     }
 
     /// A running site's value is its port.
@@ -231,6 +251,18 @@ fn commands_find_a_moved_site_that_has_run_under_two_paths() {
     let mut host = RandomHost::new(hosts, false);
     [Start, Copy].into_iter().for_each(|step| host.take(step, 0));
     for step in [Start, Stop, StartInContainer, Stop, Move, Start, Stop] {
+        host.take(step, 1);
+    }
+    host.check_commands(&mut Rng::new(0));
+}
+
+#[test]
+fn a_site_that_has_moved_between_two_runs_in_a_container_needs_consent() {
+    use Step::{Copy, Move, Start, StartInContainer, Stop};
+    let Some(hosts) = Hosts::new() else { return };
+    let mut host = RandomHost::new(hosts, false);
+    [Start, Copy].into_iter().for_each(|step| host.take(step, 0));
+    for step in [StartInContainer, Stop, Start, Stop, Move, StartInContainer, Stop, Start] {
         host.take(step, 1);
     }
     host.check_commands(&mut Rng::new(0));
