@@ -516,6 +516,7 @@ mutants! {
     CommitsDespiteMissingOnes: "a single node that knows of missing commits takes none", "packmaster 0.9.0";
     PackDespiteMissingCommits: "a single node that knows of missing commits does not pack", "packmaster 0.9.0";
     MissingCommitsForgotten: "a node's next process knows that commits are missing", "design";
+    MissingCommitsNotPutBack: "a running node writes its record of missing commits again if that is gone", "design";
     AcceptedLossStopsAgain: "an acceptance covers the commits that are reported later", "design";
     // Work without end, and waits without end.
     DamagedBaseRelisted: "a base that could not be listed is not read for every request", "packmaster 0.8.0";

@@ -11,8 +11,8 @@
 //!   and it is repaired as usual. The handle may be the last copy in the cluster, so it is kept until the copy is on
 //!   the medium.
 //! * The link to the data file is set again.
-//! * The promise, the marker files, the `synced` record and the identity are small and known to the process. They are
-//!   written again.
+//! * The promise, the marker files, the `synced` record, the evidence of missing commits and the identity are small and
+//!   known to the process. They are written again.
 //! * The reserve is created again, and takes back the space that it has given up.
 //!
 //! A data file that is in the place of one of these is moved aside. The file is copied and not linked to a new name
@@ -28,11 +28,12 @@
 
 use std::sync::Arc;
 
+use packmaster_proto::control::LostEnd;
 use serde::{Deserialize, Serialize};
 
 use super::loss::{self, LossBound};
 use super::task::{CURRENT, RECOVERING};
-use super::{Disk, DiskError, DiskFile, DiskVerb, promise, reserve, synced, whole};
+use super::{Disk, DiskError, DiskFile, DiskVerb, lost_end, promise, reserve, synced, whole};
 use crate::types::{Epoch, Generation};
 
 /// Bytes copied at a time.
@@ -55,6 +56,8 @@ pub struct ExpectedFiles {
     pub promised: Option<Epoch>,
     /// What this disk has lost and not recovered yet.
     pub loss: Option<LossBound>,
+    /// The record that keeps a single node from taking commits.
+    pub missing_commits: Option<Box<LostEnd>>,
     /// The names of the marker files, which are empty, and of the reserve.
     pub marks: Vec<&'static str>,
     /// Small files that never change, with their contents.
@@ -153,6 +156,9 @@ pub(super) fn check_files(
     }
     if let Some(loss) = expected.loss {
         findings.create_if_missing(disk, RECOVERING, || loss::write(disk, loss));
+    }
+    if let Some(record) = &expected.missing_commits {
+        findings.create_if_missing(disk, lost_end::FILE_NAME, || lost_end::write(disk, record));
     }
     for mark in &expected.marks {
         findings.create_if_missing(disk, mark, || whole::write(disk, mark, &[]));

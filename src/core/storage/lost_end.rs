@@ -8,7 +8,7 @@ use prost::Message as _;
 
 use super::{Disk, DiskError, crc, whole};
 
-const FILE_NAME: &str = "lost-end";
+pub(super) const FILE_NAME: &str = "lost-end";
 const FILE_BYTES_MAX: u64 = 64 << 10;
 /// The name of an empty file that makes the next start accept the loss.
 pub const ACCEPT_AT_START: &str = "accept-loss";

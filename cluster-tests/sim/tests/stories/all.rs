@@ -73,6 +73,7 @@ pub fn story_for(mutant: Mutant) -> Option<Story> {
         | M::AcceptedLossStopsAgain => {
             rollbacks::a_single_node_takes_no_commit_until_its_loss_is_accepted
         }
+        M::MissingCommitsNotPutBack => rollbacks::a_single_node_keeps_its_record_of_missing_commits,
         M::GivenTwice => raft_logs::a_request_that_was_carried_out_does_not_go_to_the_next_leader,
         M::FarIndexBelieved => raft_logs::a_snapshot_with_an_index_far_ahead_is_not_believed,
         M::LostStillServed => local::an_idle_client_does_not_continue_after_its_commit_is_lost,

@@ -37,6 +37,18 @@ scenario!(
 const PROXY: usize = 2;
 const COMMITS_MISSING: &str = "commits_missing";
 
+/// Returns the proxy's client, when the node knows of the loss.
+fn lose_commit_of_proxy(cluster: &mut Scenario, node: usize) -> usize {
+    cluster.commit(3);
+    let of_proxy = cluster.add_client(PROXY);
+    cluster.commit_through(of_proxy, 1);
+    cluster.roll_back_next_commit(of_proxy);
+    cluster.wait_until("the proxy has shown the loss", |cluster| {
+        cluster.has_problem(node, COMMITS_MISSING, node)
+    });
+    of_proxy
+}
+
 fn require_no_commit_or_pack(cluster: &mut Scenario, node: usize) {
     let (acknowledged, generation) = (cluster.acknowledged_commits(), cluster.generation());
     cluster.begin_commit(node);
@@ -58,13 +70,7 @@ scenario!(
     fn a_single_node_takes_no_commit_until_its_loss_is_accepted(setup: &mut Setup) {
         let node = 0;
         let cluster = setup.with_proxy().start_single_node();
-        cluster.commit(3);
-        let of_proxy = cluster.add_client(PROXY);
-        cluster.commit_through(of_proxy, 1);
-        cluster.roll_back_next_commit(of_proxy);
-        cluster.wait_until("the proxy has shown the loss", |cluster| {
-            cluster.has_problem(node, COMMITS_MISSING, node)
-        });
+        let of_proxy = lose_commit_of_proxy(cluster, node);
         require_no_commit_or_pack(cluster, node);
 
         cluster.keep_proxy_away_for(seconds(8));
@@ -81,5 +87,23 @@ scenario!(
         );
         cluster.commit_through(node, 1);
         cluster.commit_through(of_proxy, 1);
+    }
+);
+
+scenario!(
+    /// The record is removed while the node runs. The proxy, which has shown the loss, is away at the next start.
+    #[seeds(4, may_miss = 0)]
+    fn a_single_node_keeps_its_record_of_missing_commits(setup: &mut Setup) {
+        let node = 0;
+        let cluster = setup.with_proxy().start_single_node();
+        lose_commit_of_proxy(cluster, node);
+        cluster.pass(seconds(1));
+        cluster.remove_file(node, "lost-end");
+        cluster.pass(seconds(1));
+        cluster.keep_proxy_away_for(seconds(8));
+        cluster.power_off_for(node, millis(100));
+        cluster.pass(seconds(1));
+        require_no_commit_or_pack(cluster, node);
+        cluster.request(node, Verb::AcceptLoss(AcceptLoss {}));
     }
 );

@@ -95,6 +95,36 @@ fn an_older_directory_takes_no_commits_until_the_right_one_is_back() {
     assert_continues_with(&hosts, "late");
 }
 
+/// The running node puts its files back into a new directory.
+fn move_directory_away(hosts: &Hosts) {
+    hosts.type_in(0, &format!("mv {DATA} ../aside"));
+    let files = format!("cd {DATA}; ls current.durus synced raft-a.log identity.toml");
+    wait::until_ok("the node has put its files back", || hosts.attempt(0, &files));
+}
+
+#[test]
+fn an_older_directory_that_is_moved_away_under_its_node_still_takes_no_commits() {
+    let Some(mut hosts) = prepared() else { return };
+    let node = put_back(&mut hosts, OLD_DIRECTORY);
+    assert_stopped(&hosts, "when it last exited");
+    move_directory_away(&hosts);
+    node.stop();
+    let _node = put_back(&mut hosts, "rm .*.exited-*");
+    assert_stopped(&hosts, "when it last exited");
+}
+
+#[test]
+fn a_directory_that_was_moved_away_under_its_node_lacks_the_later_commits() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let node = hosts.serve();
+    commit(&hosts, 0, "early");
+    move_directory_away(&hosts);
+    commit(&hosts, 0, "late");
+    node.stop();
+    let _node = put_back(&mut hosts, &format!("rm -r {DATA}; mv ../aside {DATA}"));
+    assert_stopped(&hosts, "when it last exited");
+}
+
 #[test]
 fn an_older_file_takes_no_commits_until_the_right_one_is_back() {
     let Some(mut hosts) = prepared() else { return };

@@ -62,12 +62,15 @@ fn expected_files(cx: &Context) -> ExpectedFiles {
         (REJOINING, rejoins),
         (reserve::FILE_NAME, cx.file.has_disk_reserve()),
     ];
+    let missing_commits =
+        cx.missing_commits.report().filter(|_| !mutant!(MissingCommitsNotPutBack));
     ExpectedFiles {
         file: cx.file.shelf().file(),
         name: cx.file.shelf().name().to_owned(),
         synced: (!cx.file.is_cutting()).then(|| (cx.file.generation(), cx.file.durable().offset)),
         promised: trusted.then_some(cx.voter.promised()),
         loss: if recovered { None } else { cx.voter.unrecovered_loss() },
+        missing_commits: missing_commits.map(Box::new),
         marks: marks.into_iter().filter(|mark| mark.1).map(|mark| mark.0).collect(),
         kept: cx.setup.kept.clone(),
         aside: cx.now.wall_us.to_string(),

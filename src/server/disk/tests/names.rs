@@ -37,6 +37,7 @@ fn look_of(file: &Arc<dyn DiskFile>) -> ExpectedFiles {
         synced: Some((Generation(1), 700)),
         promised: Some(Epoch(7)),
         loss: None,
+        missing_commits: None,
         marks: Vec::new(),
         kept: Arc::new([("identity.toml".into(), b"node 1".to_vec())]),
         aside: "9".into(),
