@@ -60,6 +60,12 @@ impl DatabaseMark {
         }
     }
 
+    /// Also looks beside the path to which the directory has moved.
+    pub(super) fn moved_to(mut self, data: &Path) -> DatabaseMark {
+        self.places.insert(follow_links(parent(data)));
+        self
+    }
+
     /// None unless `serve` has set the directory up.
     pub fn of_served(home: &EnrolmentDirectory) -> Option<DatabaseMark> {
         let EnrolmentMetadata { original: stamp, linked_file, .. } = home.metadata().ok()?;

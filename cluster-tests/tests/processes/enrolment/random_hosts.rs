@@ -257,6 +257,16 @@ fn commands_find_a_moved_site_that_has_run_under_two_paths() {
 }
 
 #[test]
+fn a_site_that_leaves_a_container_removes_its_old_marker_and_no_other() {
+    use Step::{Copy, Move, Start, StartInContainer, Stop};
+    let Some(hosts) = Hosts::new() else { return };
+    let mut host = RandomHost::new(hosts, true);
+    [Start, Copy, Stop].into_iter().for_each(|step| host.take(step, 0));
+    [StartInContainer, Stop, Move, Start, Stop].into_iter().for_each(|step| host.take(step, 1));
+    host.hosts.type_in(0, "ls site0/shop.durus.imported-*");
+}
+
+#[test]
 fn a_site_that_has_moved_between_two_runs_in_a_container_needs_consent() {
     use Step::{Copy, Move, Start, StartInContainer, Stop};
     let Some(hosts) = Hosts::new() else { return };
