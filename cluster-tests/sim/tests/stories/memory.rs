@@ -173,8 +173,8 @@ scenario!(
 );
 
 scenario!(
-    /// After a refusal, the owner has a commit turn. It delays a commit that has the room of their node. The owner's
-    /// data comes during a handover, so the new master hears of its wait for that room before the turn begins there.
+    /// The owner's turn delays the rival's commit, which takes all the room at their node. The owner sends its data
+    /// during a handover. So it waits for room before its turn begins at the new master.
     #[seeds(4, may_miss = 0)]
     fn a_turn_at_a_new_master_ends_if_its_client_waits_for_room(setup: &mut Setup) {
         let cluster = setup.with_memory_for_commits_of(&[ROOM; 3]).start_voters(3);

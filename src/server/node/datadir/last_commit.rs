@@ -68,7 +68,7 @@ impl LastCommitMark {
         // While commits are missing, the marker may be what shows that to the next copy.
         let is_complete =
             lost_end::read(disk).is_ok_and(|lost| lost.is_none_or(|it| it.evidence.is_empty()));
-        if has_other_members(disk) {
+        if shows_other_members(disk) {
             let _ = fs::remove_file(&self.path);
         } else if let Some(end) = newest_known(disk).filter(|_| is_complete) {
             let id = u128::from_be_bytes(directory.known.disk_uuid);
@@ -141,7 +141,7 @@ pub fn accept_loss(directory: &Path) -> anyhow::Result<()> {
     durable::write(&path, "", 0o600).with_context(|| format!("create {}", path.display()))
 }
 
-/// False if the directory does not show it, as when the node has put back its files after they were moved away.
-fn has_other_members(disk: &dyn Disk) -> bool {
+/// False if the members cannot be read, as in a directory that a running node has created again.
+fn shows_other_members(disk: &dyn Disk) -> bool {
     known_state(disk).ok().flatten().is_some_and(|state| state.members().count() > 1)
 }
