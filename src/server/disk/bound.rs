@@ -6,8 +6,8 @@
 //!
 //! The node's disk has the [`BoundDirectory`]. All other code that changes a file reaches it through `bound_fs`.
 //!
-//! If the directory was removed or renamed away, the disk creates and locks a new one (`place`). If the path leads
-//! anywhere else, the node is *displaced*, and the check of its files (`storage::file_check`) learns why.
+//! If the directory was removed, the disk creates and locks a new one (`place`). If it was renamed, or the path leads
+//! to another one, the node is *displaced*, and the check of its files (`storage::file_check`) learns why.
 
 mod place;
 mod words;
@@ -93,7 +93,9 @@ impl BoundDirectory {
         Ok(Arc::new(BoundDirectory { named_path, real_path, present, recreating: Mutex::new(()) }))
     }
 
-    /// Creates the directory again if it was removed or renamed away. Fails if the node is displaced.
+    /// Creates the directory again if it was removed. Fails if the node is displaced.
+    ///
+    /// Beside a renamed directory a new one would get the later commits, while the renamed one looks complete.
     pub(super) fn recreate_if_gone(&self) -> Result<(), Displacement> {
         if self.check_path().is_ok() {
             return Ok(());
@@ -103,12 +105,13 @@ impl BoundDirectory {
             Err(Displacement::Missing) => {}
             checked => return checked,
         }
-        if follow_links(&self.named_path) != self.real_path {
+        let former = self.present();
+        if !is_removed(former.descriptor.as_fd())
+            || follow_links(&self.named_path) != self.real_path
+        {
             return Err(Displacement::Missing);
         }
-        let former = self.present();
-        let (directory, lock_file) =
-            former.place.create_again(&self.real_path, former.descriptor.as_fd())?;
+        let (directory, lock_file) = former.place.create_again(&self.real_path)?;
         let created = OpenDirectory::new(directory, &self.real_path, Some(lock_file))?;
         *lock(&self.present) = Arc::new(created);
         Ok(())

@@ -5,7 +5,7 @@ use packmaster_core::admin::model::{Status, Verdict};
 use packmaster_server::node::datadir::last_commit::{accept_loss, lacks_last_commit_of};
 
 use super::hosts::{APP, Hosts, SERVE, Terminal};
-use super::right_database::{get, set};
+use super::right_database::{get, set, start};
 use super::staging::{archived, commit_and_archive};
 
 const DATA: &str = "site.packmaster";
@@ -95,9 +95,13 @@ fn an_older_directory_takes_no_commits_until_the_right_one_is_back() {
     assert_continues_with(&hosts, "late");
 }
 
-/// The running node puts its files back into a new directory.
-fn move_directory_away(hosts: &Hosts) {
-    hosts.type_in(0, &format!("mv {DATA} ../aside"));
+/// The running node puts its files back into a new directory. This is what `mv` to another disk does.
+fn move_directory_away(hosts: &Hosts, node: &Terminal) {
+    let pid = node.pid();
+    hosts.type_in(
+        0,
+        &format!("kill -STOP {pid}; cp -a {DATA} ../aside; rm -r {DATA}; kill -CONT {pid}"),
+    );
     let files = format!("cd {DATA}; ls current.durus synced raft-a.log identity.toml");
     wait::until_ok("the node has put its files back", || hosts.attempt(0, &files));
 }
@@ -107,7 +111,7 @@ fn an_older_directory_that_is_moved_away_under_its_node_still_takes_no_commits()
     let Some(mut hosts) = prepared() else { return };
     let node = put_back(&mut hosts, OLD_DIRECTORY);
     assert_stopped(&hosts, "when it last exited");
-    move_directory_away(&hosts);
+    move_directory_away(&hosts, &node);
     node.stop();
     let _node = put_back(&mut hosts, "rm .*.exited-*");
     assert_stopped(&hosts, "when it last exited");
@@ -118,11 +122,37 @@ fn a_directory_that_was_moved_away_under_its_node_lacks_the_later_commits() {
     let Some(mut hosts) = Hosts::new() else { return };
     let node = hosts.serve();
     commit(&hosts, 0, "early");
-    move_directory_away(&hosts);
+    move_directory_away(&hosts, &node);
     commit(&hosts, 0, "late");
     node.stop();
     let _node = put_back(&mut hosts, &format!("rm -r {DATA}; mv ../aside {DATA}"));
     assert_stopped(&hosts, "when it last exited");
+}
+
+#[test]
+fn an_older_site_that_displaces_a_running_node_takes_no_commits() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let in_site = format!("env -C site {SERVE}");
+    hosts.type_in(0, "mkdir site");
+    let node = start(&mut hosts, 0, &in_site);
+    commit(&hosts, 0, "early");
+    node.stop();
+    hosts.type_in(0, "cp -a site old");
+    let mut node = start(&mut hosts, 0, &in_site);
+    commit(&hosts, 0, "late");
+    let pid = node.pid();
+    hosts.type_in(0, &format!("kill -STOP {pid}; mv site right; mv old site; kill -CONT {pid}"));
+    assert_eq!(node.wait_ended().code(), Some(1));
+
+    let node = hosts.start(0, &in_site);
+    wait::until_ok("the node", || hosts.attempt(0, &get("2972")));
+    hosts.attempt(0, &set("2972", "'refused'")).expect_err("the commit is taken");
+    hosts.refuses(0, "cd site; packmaster status --check", "when it last exited");
+    node.stop();
+    hosts.type_in(0, "mv site old; mv right site");
+    let _node = start(&mut hosts, 0, &in_site);
+    assert_eq!(hosts.type_in(0, &get("2972")), "late");
+    commit(&hosts, 0, "later");
 }
 
 #[test]

@@ -147,9 +147,30 @@ fn a_node_stays_in_its_directory_when_its_link_is_switched_and_removed() {
 }
 
 #[test]
-fn a_directory_that_was_renamed_away_is_created_again_behind_its_link() {
+fn a_node_exits_if_its_directory_or_one_above_is_renamed() {
+    for (renamed, own) in [("site/n1", "new"), ("site", "new/n1")] {
+        let (mut cluster, _, ()) = single_node_in("site/n1", |_| ());
+        let [renamed, new, own] = [renamed, "new", own].map(|name| cluster.dir().join(name));
+        fs::rename(&renamed, &new).unwrap();
+        let status = cluster_tests::wait::until("the node to exit", || {
+            assert!(!renamed.exists(), "the node has created a second directory");
+            cluster.has_ended(0)
+        });
+        let log = cluster.nodes[0].log_text();
+        assert_eq!(status.code(), Some(1), "{log}");
+        assert!(log.contains(&format!("Its own directory is at {}.", own.display())), "{log}");
+        fs::rename(&new, &renamed).unwrap();
+        cluster.launch(0);
+        assert_serves(&cluster, 0, b"order");
+    }
+}
+
+#[test]
+fn a_directory_that_was_removed_is_created_again_behind_its_link() {
     let (mut cluster, data, own) = single_node(|data| link_into(data, "disk"));
-    fs::rename(&own, own.with_extension("old")).unwrap();
+    cluster.stop(0);
+    fs::remove_dir_all(&own).unwrap();
+    cluster.cont(0);
     cluster.wait_logged(0, "it is put back", 1);
     cluster.wait_for("the Raft log", |_| data.join("raft-b.log").exists().then_some(()));
     assert!(data.is_symlink());

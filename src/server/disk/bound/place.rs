@@ -1,4 +1,4 @@
-//! Creates a data directory again, but only in the place where it was.
+//! Creates a removed data directory again, but only in the place where it was.
 //!
 //! The path is also missing after a lazy unmount, or after a mount on a directory above. A directory that is created
 //! then would lie below an empty mount point or on another disk, and a later start could serve its stale data.
@@ -65,12 +65,11 @@ impl Place {
         Ok(Place { mount: Mount::of(directory)?, ancestors })
     }
 
-    /// Creates `real_path` with the missing directories above it, in place of the `former` directory. Returns the new
-    /// directory and its locked file. No directory is used that has appeared meanwhile.
+    /// Creates `real_path` with the missing directories above it. Returns the new directory and its locked file. No
+    /// directory is used that has appeared meanwhile.
     pub(super) fn create_again(
         &self,
         real_path: &Path,
-        former: BorrowedFd<'_>,
     ) -> Result<(OwnedFd, OwnedFd), Displacement> {
         let mut existing = real_path.ancestors().skip(1).zip(&self.ancestors);
         let (above, inode) =
@@ -78,13 +77,8 @@ impl Place {
         let mut directory = open_directory(above)?;
         let is_same_directory = Some(Inode::of(directory.as_fd())?) == *inode;
         let is_same_mount = Mount::of(directory.as_fd())? == self.mount;
-        // After a removal no other copy is left, so a parent that was created anew on the same disk is good enough.
-        let is_same_place = if is_removed(former) {
-            is_same_directory || is_same_mount
-        } else {
-            is_same_directory && is_same_mount
-        };
-        if !is_same_place {
+        // No other copy is left, so a parent that was created anew on the same disk is good enough.
+        if !is_same_directory && !is_same_mount {
             return Err(Displacement::Missing);
         }
         for name in real_path.strip_prefix(above).expect("it is an ancestor") {

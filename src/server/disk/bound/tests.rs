@@ -84,6 +84,19 @@ fn a_directory_that_is_created_again_is_locked_as_long_as_the_first() {
 }
 
 #[test]
+fn a_renamed_directory_is_created_again_only_after_its_removal() {
+    let top = tempfile::tempdir().unwrap();
+    let (data, disk, _lock) = locked(top.path());
+    let (file, old) = (disk.create("a").unwrap(), top.path().join("old"));
+    fs::rename(&data, &old).unwrap();
+    disk.create("b").unwrap();
+    assert!(matches!(displaced(&*file), Displaced::WithName(_)));
+    assert!(old.join("b").exists() && !data.exists());
+    fs::remove_dir_all(&old).unwrap();
+    assert!(!file.is_named("a").unwrap() && data.is_dir());
+}
+
+#[test]
 fn another_parent_gets_the_directory_only_if_no_other_copy_is_left() {
     let top = tempfile::tempdir().unwrap();
     let (data, disk, _lock) = locked(top.path());

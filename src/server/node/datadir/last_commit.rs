@@ -8,7 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use packmaster_core::datadir::identity::read_disk_uuid;
+use packmaster_core::datadir::identity::{self, read_disk_uuid};
 use packmaster_core::datadir::rescue::known_state;
 use packmaster_core::shelf::{Shelf, missing};
 use packmaster_core::storage::task::CURRENT;
@@ -58,9 +58,8 @@ impl LastCommitMark {
 
     /// Call this at the exit. A sandbox may forbid it.
     pub fn write(&self, directory: &PreparedDataDirectory) {
-        if directory_mark(parent(&self.path)) != self.place
-            || std::env::var_os(IN_PLAYGROUND).is_some()
-        {
+        let id = u128::from_be_bytes(directory.known.disk_uuid);
+        if !self.is_in_own_place(id) || std::env::var_os(IN_PLAYGROUND).is_some() {
             return;
         }
         // The checked disk reads only what was verified.
@@ -71,7 +70,6 @@ impl LastCommitMark {
         if shows_other_members(disk) {
             let _ = fs::remove_file(&self.path);
         } else if let Some(end) = newest_known(disk).filter(|_| is_complete) {
-            let id = u128::from_be_bytes(directory.known.disk_uuid);
             let line = format!("{MARKER_TEXT}{COMMIT_KEY}{id:032x} {} {}\n", end.seq, end.time_us);
             let _ = durable::write(
                 &self.path,
@@ -79,6 +77,15 @@ impl LastCommitMark {
                 markers::MODE,
             );
         }
+    }
+
+    /// Whether the marker would lie where it did at the start, or beside a copy of the node's directory. Any other place
+    /// is not the node's, such as an empty mount point.
+    fn is_in_own_place(&self, disk_id: u128) -> bool {
+        // A `PosixDisk` would read the directory to which the node is bound.
+        let identity = fs::read_to_string(self.data.join(identity::NAME));
+        directory_mark(parent(&self.path)) == self.place
+            || identity.is_ok_and(|text| text.contains(&format!("{disk_id:032x}")))
     }
 
     /// What the markers and the stand-ins of the directory say about the history of its disk.

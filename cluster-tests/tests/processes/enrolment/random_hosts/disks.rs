@@ -1,6 +1,6 @@
 //! Mounts, unmounts, links and renames put other directories at the path of a running or stopped node: stale copies
 //! with its disk id, newer ones, and empty ones. An acknowledged commit that was in some file stays in some file,
-//! and no node takes a commit while it can know that one is missing.
+//! no node takes a commit while it can know that one is missing, and none splits its commits between two directories.
 //!
 //! The node may exit, refuse to start, or stop serving. The mounts are bind mounts in a mount namespace that only the
 //! host's commands enter. So the check, which runs outside, also sees the files that a mount hides.
@@ -180,7 +180,6 @@ impl ChangingHost {
         let (old, has_old) = (self.new_name(), data.symlink_metadata().is_ok());
         let aside = self.hosts.path(0, &old);
         if next.symlink_metadata().is_ok() {
-            // In one step, since a running node creates a directory that is missing.
             let flags = if has_old { RenameFlags::EXCHANGE } else { RenameFlags::empty() };
             renameat_with(CWD, &next, CWD, &data, flags).unwrap();
             if has_old {
@@ -210,6 +209,9 @@ impl ChangingHost {
                 self.orders.commit(&self.hosts);
             }
             wait::within(EXPOSURE, || (!node.is_running()).then_some(()));
+        }
+        if matches!(change, Change::RenameAway) {
+            assert!(!self.hosts.path(0, DATA).exists(), "the node has created a second directory");
         }
         self.check();
         self.stop();
