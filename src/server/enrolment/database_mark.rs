@@ -110,6 +110,18 @@ impl DatabaseMark {
         names.any(|name| original::resolve(&name) == path) || self.is_unchanged_since(marker)
     }
 
+    /// Whether the marker lies beside this directory or its file.
+    pub(super) fn is_beside(&self, marker: &Marker) -> bool {
+        marker.neighbour == self.data || self.file.iter().any(|file| marker.neighbour == file.path)
+    }
+
+    /// Whether another directory has a database from the file's path, so that the dead link there guards that one.
+    pub fn has_file_of_other_database(&self) -> bool {
+        let is_of_other =
+            |marker: &Marker| !self.is_own(marker) && has_data(&marker.data) && !marker.is_copied();
+        self.found().iter().any(|marker| self.is_beside(marker) && is_of_other(marker))
+    }
+
     pub fn is_unchanged_since(&self, marker: &Marker) -> bool {
         self.file.as_ref().and_then(version_line).is_some_and(|line| marker.has_line(&line))
     }

@@ -8,7 +8,7 @@
 //! removed                the node was removed from its cluster, or its copy has replaced it
 //! new-database           the next start makes the directory a database of its own
 //! tls/copy.json          where the directory came from, and what an administrator has said that it is
-//! ../.NAME.removed-*     in place of `removed`, for a directory that was missing or read-only
+//! ../.NAME.removed-*     like `removed`, for each copy of a replaced directory that comes to its path
 //! ```
 //!
 //! `markers` reads the records that lie outside of a directory.
@@ -170,7 +170,10 @@ impl Records {
     fn read_removal(&mut self, home: &EnrolmentDirectory) {
         let path = removal_path(home);
         let inside = self.exists(&path).then(|| read_end(&path));
-        let end = inside.or_else(|| end_beside(home, home).filter(|_| self.former_place.is_none()));
+        // The replacement itself may be mounted on the path that it has left.
+        let has_left_path = self.moved_from().is_some_and(|left| left.is_same(home));
+        let is_meant = self.former_place.is_none() && !has_left_path;
+        let end = inside.or_else(|| end_beside(home, home).filter(|_| is_meant));
         // Its replacement's files were copied back over the directory, which leaves `removed`, or are mounted here.
         let source = self.former_place.as_ref().unwrap_or(home);
         self.removal = end.filter(|end| {

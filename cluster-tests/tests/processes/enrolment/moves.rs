@@ -43,6 +43,42 @@ fn the_guide_moves_a_node_and_the_node_can_move_back() {
 }
 
 #[test]
+fn a_backup_of_a_replaced_directory_does_not_start_at_its_path() {
+    let Some(mut hosts) = copied() else { return };
+    hosts.type_in(0, &format!("cp -a site/shop.packmaster backup; {REPLACE}"));
+    hosts.type_in(0, "rm -r site/shop.packmaster; mv backup site/shop.packmaster");
+    let mut node = hosts.start(0, PRODUCTION);
+    node.wait_for_text("was replaced by its copy");
+    assert_eq!(node.wait_ended().code(), Some(1));
+}
+
+#[test]
+fn a_directory_that_has_moved_can_be_mounted_on_its_former_path() {
+    let Some(mut hosts) = copied() else { return };
+    hosts.type_in(0, REPLACE);
+    let mount = "mount --bind large/shop.packmaster site/shop.packmaster";
+    for mounts in [mount.to_owned(), format!("{mount}; mount -t tmpfs tmpfs large")] {
+        let line = format!("unshare --mount sh -ec '{mounts}; exec {PRODUCTION}'");
+        let node = start(&mut hosts, 0, &line);
+        assert_eq!(hosts.type_in(0, &get("2972")), "order");
+        node.stop();
+    }
+}
+
+#[test]
+fn leave_keeps_the_link_of_another_database_at_the_path_of_its_file() {
+    let Some(mut hosts) = copied() else { return };
+    hosts.type_in(0, &format!("rm -r site/*; {}", set("site/shop.durus", "'other'")));
+    let _other = start(&mut hosts, 0, PRODUCTION);
+    let marker = hosts.type_in(0, "ls site/shop.durus.imported-*");
+    hosts.type_in(0, &format!("{REPLACE}; test -e {marker}"));
+    let leave = "packmaster leave --data large/shop.packmaster";
+    hosts.refuses(0, &format!("{leave} site/shop.durus"), "already exists");
+    hosts.type_in(0, &format!("test -L site/shop.durus; {leave} stock.durus"));
+    assert_eq!(hosts.type_in(0, &get("stock.durus")), "order");
+}
+
+#[test]
 fn at_another_path_nothing_starts_whatever_has_become_of_the_original() {
     let old = "site/shop.packmaster";
     for fate in [

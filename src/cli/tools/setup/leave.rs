@@ -100,11 +100,11 @@ fn dissolve_cluster_and_export(home: EnrolmentDirectory, file: PathBuf, args: &A
     let is_old_path =
         imported.as_ref().is_some_and(|it| original::resolve(&it.path) == original::resolve(&file));
     let file = if is_old_path { original::resolve(&file) } else { file };
-    let _reservation = if is_old_path && original::is_dead_link(&file) {
-        Reservation::of(&file)?
-    } else {
-        Reservation::of_new_file(&file)?
-    };
+    let is_own_link = is_old_path
+        && original::is_dead_link(&file)
+        && !DatabaseMark::of_served(&home).is_some_and(|mark| mark.has_file_of_other_database());
+    let _reservation =
+        if is_own_link { Reservation::of(&file)? } else { Reservation::of_new_file(&file)? };
     let mut leftovers = Leftovers::load_saved(&home);
     let mut trial = None;
     if let Some(node) = host::running_in(&home) {

@@ -8,7 +8,7 @@ use toml::{Table, Value};
 use crate::config::file;
 use crate::enrolment::database_mark::DatabaseMark;
 use crate::enrolment::home::EnrolmentDirectory;
-use crate::enrolment::markers::{Marker, database_markers_in};
+use crate::enrolment::markers::database_markers_in;
 use crate::enrolment::original::ImportedFileStamp;
 use crate::enrolment::{Result, refuse};
 use crate::system::parent;
@@ -54,14 +54,13 @@ pub(super) fn rewrite(
         };
         home.change_note(|note| note.original = Some(new.clone()))?;
         if DatabaseMark::of_served(home).is_some_and(|mark| mark.write().is_ok()) {
-            // The markers at the former path stay if another database is there now.
-            let is_taken = former.has_metadata() && !former.is_copy_of(home);
-            let stays = |marker: &Marker| {
-                is_copy || is_taken && parent(&marker.path) == parent(former.path())
-            };
+            // The markers of another database at the former path have the same text as the outdated ones.
+            let other = DatabaseMark::of_served(former).filter(|_| !former.is_copy_of(home));
             let outdated = DatabaseMark::new(former.path(), Some(&new.path), None);
             outdated.moved_to(home.path()).remove(|marker| {
-                marker.data != home.path() && (!stays(marker) || marker.neighbour == new.path)
+                marker.data != home.path()
+                    && (!is_copy || marker.neighbour == new.path)
+                    && !other.as_ref().is_some_and(|other| other.is_beside(marker))
             });
         }
     }

@@ -12,22 +12,22 @@ pub fn lock_without_writing(home: &EnrolmentDirectory) -> Result<Option<DirLock>
     PosixDisk::read_only(home.path()).lock_if_used().or_else(|error| refuse(error.to_string()))
 }
 
-/// Keeps the original from starting, which its own record would allow. If it is not `there`, or its disk takes no
-/// file, the marker goes beside its path.
+/// Keeps the original from starting, which its own record would allow. One marker goes into it, if it `is_there`. The
+/// other one goes beside its path, where a backup of it may come later. Fails if neither can be written.
 pub fn mark_as_replaced(
     original: &EnrolmentDirectory,
     is_there: bool,
     copy: &EnrolmentDirectory,
 ) -> Result<()> {
     let text = format!("{}{}\n", records::REPLACED_TEXT, copy.real_path().display());
-    if is_there && replace_file(&records::removal_path(original), &text, 0o644).is_ok() {
-        return Ok(());
-    }
+    let is_marked =
+        is_there && replace_file(&records::removal_path(original), &text, 0o644).is_ok();
     let keys = if is_there { original } else { copy };
-    let Some(path) = records::outer_removal_path(original, keys) else {
-        return refuse("its key cannot be read");
+    let beside = match records::outer_removal_path(original, keys) {
+        Some(path) => replace_file(&path, &text, 0o644),
+        None => refuse("its key cannot be read"),
     };
-    replace_file(&path, &text, 0o644)
+    if is_marked { Ok(()) } else { beside }
 }
 
 /// Records that the directory has taken the place of `original`. From then on it starts.
