@@ -139,7 +139,9 @@ fn a_member_by_hand_starts_on_a_new_disk_but_not_without_one() {
     hosts.type_in(0, "mkdir data large");
     for _ in ["its first disk", "a new one"] {
         let node = hosts.start(0, &with_disk("data", BY_HAND));
-        wait::until_ok("the start", || hosts.attempt(0, "ls large/identity.toml data.mounted-*"));
+        // The marker has a longer name until it is complete.
+        let files = "ls large/identity.toml data.mounted-????????";
+        wait::until_ok("the start", || hosts.attempt(0, files));
         node.stop();
         hosts.refuses(0, BY_HAND, "is not mounted");
         hosts.type_in(0, "rm -r large; mkdir large");
