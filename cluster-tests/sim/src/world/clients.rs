@@ -162,6 +162,16 @@ impl World {
         self.disconnected(client);
     }
 
+    /// Ends the connections of all clients of proxies, which would otherwise wait for an hour. The proxies notice it.
+    pub(super) fn reset_clients_of_proxies(&mut self) {
+        for client in 0..self.clients.len() {
+            if self.clients[client].connection.iter().any(|it| it.node >= self.hosts.len()) {
+                self.send_to_node(client, 4000, ClientInput::Gone);
+                self.disconnected(client);
+            }
+        }
+    }
+
     pub(super) fn disconnected(&mut self, client: usize) {
         self.clients[client].closed(&mut self.book);
         let after = self.rng.delay(1000, 300_000);

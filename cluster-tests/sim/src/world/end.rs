@@ -59,6 +59,8 @@ impl World {
     pub(super) fn end_before_decision(&mut self) {
         // The copiers are clients too.
         self.mending = true;
+        // As long as a client waits, the nodes probe their links. Their own clients wait only for some seconds.
+        self.reset_clients_of_proxies();
         self.check_comes_to_rest(true);
         // The disks that are left may lack the end of the history.
         let tip = self.ledger.newest_tip_ever().expect("a node has had a file");
