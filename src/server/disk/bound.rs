@@ -95,7 +95,7 @@ impl BoundDirectory {
 
     /// Creates the directory again if it was removed. Fails if the node is displaced.
     ///
-    /// Beside a renamed directory a new one would get the later commits, while the renamed one looks complete.
+    /// After a rename, a new directory would get the later commits, while the renamed one would look complete.
     pub(super) fn recreate_if_gone(&self) -> Result<(), Displacement> {
         if self.check_path().is_ok() {
             return Ok(());

@@ -59,7 +59,7 @@ impl World {
     pub(super) fn end_before_decision(&mut self) {
         // The copiers are clients too.
         self.mending = true;
-        // As long as a client waits, the nodes probe their links. Their own clients wait only for some seconds.
+        // The nodes probe their links as long as a client waits. A node ends such a wait soon, but a proxy does not.
         self.reset_clients_of_proxies();
         self.check_comes_to_rest(true);
         // The disks that are left may lack the end of the history.

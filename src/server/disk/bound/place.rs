@@ -77,7 +77,7 @@ impl Place {
         let mut directory = open_directory(above)?;
         let is_same_directory = Some(Inode::of(directory.as_fd())?) == *inode;
         let is_same_mount = Mount::of(directory.as_fd())? == self.mount;
-        // No other copy is left, so a parent that was created anew on the same disk is good enough.
+        // The former directory is gone, so a parent that was created anew on the same disk is good enough.
         if !is_same_directory && !is_same_mount {
             return Err(Displacement::Missing);
         }
