@@ -79,8 +79,8 @@ impl LastCommitMark {
         }
     }
 
-    /// Whether the marker would lie where it did at the start, or beside a copy of the node's directory. Any other place
-    /// is not the node's, such as an empty mount point.
+    /// Whether the marker would lie where it did at the start, or beside a copy of the node's directory. Any other
+    /// place is not the node's, such as an empty mount point.
     fn is_in_own_place(&self, disk_id: u128) -> bool {
         // A `PosixDisk` would read the directory to which the node is bound.
         let identity = fs::read_to_string(self.data.join(identity::NAME));
