@@ -170,6 +170,9 @@ fn render(check: &UpgradeCheckReport, status: &Status) -> String {
             version.as_deref().unwrap_or("unknown")
         );
     }
+    for _ in 0..status.proxies.silent {
+        text += &format!("\n{:width$}  proxy    unknown, since no node hears it", "");
+    }
     if check.may_proceed
         && let Some(first) = check.nodes_to_upgrade.first()
     {
@@ -255,6 +258,14 @@ mod tests {
         assert!(!text(half_done, "0.9.0", "0.10.0").contains("goes BACK"));
         assert!(text(["0.10.0"; 3], "0.9.0", "0.10.0").contains("proxy reload"));
         assert!(!text(["0.10.0"; 3], "0.10.0", "0.10.0").contains("proxy reload"));
+    }
+
+    #[test]
+    fn a_silent_proxy_has_a_row() {
+        let mut status = running(["0.10.0"; 3]);
+        status.proxies.silent = 2;
+        let text = render(&check_upgrade(&status, &[], "0.10.0"), &status);
+        assert_eq!(text.matches("proxy    unknown").count(), 2, "{text}");
     }
 
     #[test]
